@@ -18,13 +18,13 @@ from bench.harness.figures import Figure, Outcome
 from bench.harness.options import Options
 from bench.harness.rig import Daemon, Usage, until
 from bench.scale.subscribers import Subscribers, log_filter
+from nodegate.chains.evm.topics import parse_filter
 from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.lab.evm.node import logs_of
 from nodegate.lab.lab import Lab, LabOptions
 from nodegate.model import Seconds
-from nodegate.relay.subscriptions.topics import parse_filter
 
 HEADS = 10_000
 LOGS = 1_000

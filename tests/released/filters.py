@@ -8,7 +8,7 @@ from typing import Any
 
 import aiohttp
 
-from nodegate.relay.subscriptions.filter_journal import BOOT_ID
+from nodegate.chains.evm.relay.filter_journal import BOOT_ID
 from support import until
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import aiohttp
 
-from nodegate.relay.validators.formats import TOPICS
-from nodegate.relay.validators.store import RegistrationStore, Scope
+from nodegate.chains.beacon.registrations.formats import TOPICS
+from nodegate.chains.beacon.registrations.store import RegistrationStore, Scope
 from support import until
 from support.clients.keys import add_key, outcome
 from support.clients.validator_registrations import builder_registration, fee_recipient, sync_subscription

@@ -55,14 +55,18 @@ def test_some_change_needs_each_folder_of_scenarios() -> None:
 @pytest.mark.parametrize(
     ("path", "needed", "not_needed"),
     [
-        ("src/nodegate/relay/grpc/server.py", "unit/relay/grpc/test_server.py", "unit/cli/test_check.py"),
         (
-            "src/nodegate/relay/grpc/server.py",
+            "src/nodegate/chains/rebased_grpc/relay/proxy.py",
+            "unit/chains/rebased_grpc/relay/test_proxy.py",
+            "unit/cli/test_check.py",
+        ),
+        (
+            "src/nodegate/chains/rebased_grpc/relay/proxy.py",
             "scenarios/chains/test_grpc.py",
             "scenarios/chains/test_geth.py",
         ),
         (
-            "src/nodegate/relay/grpc/server.py",
+            "src/nodegate/chains/rebased_grpc/relay/proxy.py",
             "consistency/test_schedules.py",
             "scenarios/web/test_portal.py",
         ),

@@ -4,8 +4,14 @@ Each key of a folder's `facts.toml` is explained by the module that reads it:
 
 - `anchor`: `relay.cache.anchors`
 - `audits`, `canaries`, `differences`: the modules of these names in `kinds`
+- `block_methods`, `stored_headers`: `relay.cache.evidence`
+- `companion`: `model.companions`
 - `controls`: `policy.controls`
+- `exposure`: `host.doctor.exposure`
+- `metrics_port`: `nodes.neighbours.own`
 - `node_specific`: `policy.quorum`
+- `port_names`: `nodes.sources.workload`
+- `topics`: `daemon.relay_control.monitor`
 """
 
 from __future__ import annotations
@@ -23,6 +29,13 @@ T = TypeVar("T")
 
 JSON_RPC_DEFAULT = "evm"
 """The kind whose errors, block requests and known differences apply to a JSON-RPC API that states none of its own."""
+
+ORIGINAL_KIND = "iri"
+"""The kind that nodegate's predecessor served. Its users' tags and files name none."""
+
+PRIMARY_KIND = "rebased"
+COMPANION_KIND = "rebased-grpc"
+"""A pool of the primary kind with `grpc = true` gets a companion pool of this kind."""
 
 _PACKAGE = Path(__file__).parents[1]
 
@@ -47,6 +60,19 @@ def facts_of(kind: str, key: str, schema: type[T], default: T) -> T:
     """The value of one key of a kind's `facts.toml`. The caller should cache it."""
     facts = chain_file(kind, "facts.toml")
     return msgspec.convert(facts[key], schema) if key in facts else default
+
+
+@cache
+def of_all_chains(key: str) -> tuple[str, ...]:
+    """The lists under one key of all `facts.toml`, joined. They apply to every pool, because a kind file may copy any
+    chain's API."""
+    return tuple(each for kind in chain_folders() for each in facts_of(kind, key, list[str], []))
+
+
+@cache
+def has_trait(kind: str, trait: str) -> bool:
+    """Whether the list `traits` in a kind's `facts.toml` has this entry. Each is explained there."""
+    return trait in facts_of(kind, "traits", list[str], [])
 
 
 @cache

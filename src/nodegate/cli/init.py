@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator
 from typer import Argument, Option
 
+from nodegate.base.chains import has_trait
 from nodegate.base.files import write
 from nodegate.base.files.private import write_private
 from nodegate.base.net.addresses import ipv4_part
@@ -113,15 +114,17 @@ def _default_listen(nodes: Sequence[NamedNode]) -> str:
 
 def _with_validator_key(settings: Settings, policy: Path, *, force: bool) -> Settings:
     """Give the beacon pools a policy with a new API key, without which no client may set a fee recipient."""
-    names = dict.fromkeys(node.pool for node in settings.nodes if node.kind == "beacon")
-    if not names:
+    kinds = {node.pool: node.kind for node in settings.nodes if has_trait(node.kind, "registrations")}
+    if not kinds:
         return settings
     _require_free(policy, force=force)
     secret = secrets.token_hex(KEY_BYTES)
-    write(policy, f'kind = "beacon"\n\n[keys.validator]\nhash = "{key_hash(secret.encode())}"\n')
+    write(
+        policy, f'kind = "{min(kinds.values())}"\n\n[keys.validator]\nhash = "{key_hash(secret.encode())}"\n'
+    )
     note(f"Wrote {policy}. Append this key to the URL in your validator client; it is shown only once:")
     print(f"/{secret}")
-    pools = {name: settings.pool(name).model_copy(update={"policy": Path(policy.name)}) for name in names}
+    pools = {name: settings.pool(name).model_copy(update={"policy": Path(policy.name)}) for name in kinds}
     return settings.model_copy(update={"pools": {**settings.pools, **pools}})
 
 

@@ -25,6 +25,7 @@ from nodegate.host.provision import document as fleet
 from nodegate.host.provision import run
 from nodegate.host.provision.downloads import pin_checksums
 from nodegate.host.provision.events import HostOutcome, HostReport, exit_code
+from nodegate.host.provision.kinds import RELEASED
 from nodegate.host.provision.login import own_keys
 from nodegate.host.provision.reading import read_fleet
 from nodegate.host.provision.rebased import RELEASES, Release
@@ -118,23 +119,19 @@ def _write_draft(document: Path, *, keeps_node: bool) -> None:
         raise NotFound(f"there is no folder {document.parent}: make it first")
     if not (keys := own_keys()):
         raise NotFound("there is no SSH key in ~/.ssh: make one with `ssh-keygen -t ed25519`")
-    kind = ask(
-        "Kind of node (rebased for IOTA, geth, hornet, iri)",
-        Literal["rebased", "geth", "hornet", "iri"],
-        "rebased",
-    )
+    kind = ask("Kind of node (rebased for IOTA, geth, hornet, iri)", fleet.DraftedKind, RELEASED)
     address = ask("Address of the host", fleet.Address)
     first_user = ask("Who can log in there now", fleet.User, "root")
     user = ask("Name of the administrator from now on", fleet.User, "admin")
     key = ask("Your SSH key", str, keys[0])
     neighbours = ()
-    if kind in {"iri", "hornet"} and not keeps_node:
+    if kind in fleet.WITH_NEIGHBOURS and not keeps_node:
         neighbours = ask(
             "First neighbours, with blanks between them (may wait)",
             Annotated[tuple[fleet.Neighbour, ...], BeforeValidator(str.split)],
             "",
         )
-    release = _ask_release() if kind == "rebased" and not keeps_node else None
+    release = _ask_release() if kind == RELEASED and not keeps_node else None
     drafts = fleet.draft(
         kind=kind,
         address=address,

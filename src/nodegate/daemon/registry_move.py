@@ -13,7 +13,6 @@ from urllib.parse import unquote
 
 from nodegate.base.files.private import read_private, write_private
 from nodegate.base.memo import Memo
-from nodegate.chains.beacon.daemon import sharing as validators
 from nodegate.daemon import policy_history
 from nodegate.daemon.backup.third_parties import suspended_owners
 from nodegate.daemon.cluster import first_sync
@@ -39,7 +38,7 @@ from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
 from nodegate.keys import formats, notices
 from nodegate.keys.usage import sharing as shared_usage
-from nodegate.model import Instant, Node, Source
+from nodegate.model import Instant, Node, Source, validators
 from nodegate.nodes.records.node import read_records
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry

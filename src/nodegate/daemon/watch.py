@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -13,10 +13,10 @@ from pathlib import Path
 from nodegate.base.files.pem import read_pem
 from nodegate.base.files.text import UnusableFile
 from nodegate.base.pace import until_tick
-from nodegate.chains.beacon.daemon.refusals import RefusedValidators
 from nodegate.components import GatewayContext
 from nodegate.daemon.dominant_client import DominantClient
 from nodegate.daemon.log_sample import LogTail, Sample
+from nodegate.daemon.parts import DaemonPart
 from nodegate.daemon.policies import Policies
 from nodegate.errors import NodegateError
 from nodegate.haproxy.runtime.certificate import certificate_expiry
@@ -41,10 +41,10 @@ class Watch:
     policies: Policies
     access_log: Path | None
     dominant: DominantClient | None = None
+    parts: Sequence[DaemonPart] = ()
 
     def __post_init__(self) -> None:
         self._tail = None if self.access_log is None else LogTail(self.access_log)
-        self._validators = RefusedValidators(self._tail)
         self._sampled_at = self.context.clock.now()
 
     async def run(self) -> None:
@@ -95,10 +95,9 @@ class Watch:
         for rule in tables.rules:
             totals[rule.rule] += rule.refused
         context.history.add_refusals(totals, now)
-        refused = await self._validators.update(tables.rules, self.policies.in_use(), now)
-        context.alerting.update_facts(
-            replace(context.alerting.facts, bans=tables.bans, refused_validators=refused)
-        )
+        context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans))
+        for part in self.parts:
+            await part.review_refusals(tables.rules, self._tail)
 
     def _chart_sample(self, sample: Sample, now: Instant) -> None:
         history = self.context.history

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
+from nodegate.base.chains import JSON_RPC_DEFAULT
 from nodegate.base.net.addresses import host_port, is_loopback
 from nodegate.kinds import conventions_of
 from nodegate.model import Failure, FailureKind, Node
@@ -71,7 +72,7 @@ def _common_status(failures: Sequence[tuple[Node, Failure]]) -> str | None:
     if status in {"401", "403"} and (
         url.port == ENGINE_PORT or any(_ENGINE_REFUSAL in text for text in texts)
     ):
-        address = host_port(url.hostname or "", conventions_of("evm").port or 0)
+        address = host_port(url.hostname or "", conventions_of(JSON_RPC_DEFAULT).port or 0)
         return f"this looks like the engine API, which is only for the consensus client; try the JSON-RPC port, usually http://{address}"
     if status == "401" and (node.key or node.headers):
         return "it rejects the credentials (status 401)"

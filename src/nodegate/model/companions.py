@@ -6,18 +6,34 @@ docs/guides/iota-grpc.md."""
 from __future__ import annotations
 
 import zlib
+from functools import cache
 from urllib.parse import urlsplit
 
-from nodegate.base.net.addresses import host_port, url_host_port
+from msgspec import Struct
 
-PRIMARY_KIND = "rebased"
-COMPANION_KIND = "rebased-grpc"
+from nodegate.base.chains import COMPANION_KIND, facts_of
+from nodegate.base.net.addresses import host_port, url_host_port
 
 LABEL = "grpc"
 """The node label with the port or the URL of the node's gRPC API."""
 
 SUFFIX = ".grpc"
 MAX_NAME_CHARS = 63
+
+
+class Companion(Struct, frozen=True, forbid_unknown_fields=True):
+    """The table `companion` of the companion kind's `facts.toml`."""
+
+    services: tuple[str, ...] = ()
+    """The path prefixes of the gRPC services. Calls are routed by path rather than content type, because a browser's
+    preflight request has no content type."""
+    counterparts: dict[str, str] = {}
+    """The gRPC method that does the same as a JSON-RPC method."""
+
+
+@cache
+def companion_facts() -> Companion:
+    return facts_of(COMPANION_KIND, "companion", Companion, Companion())
 
 
 def companion_name(name: str) -> str:

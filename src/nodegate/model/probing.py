@@ -306,7 +306,7 @@ class Traffic:
     chosen_nodes: frozenset[str] = frozenset()
     """The ids of the pool's trusted nodes: the operator's own and providers'. Set only if the pool has or expects third
     parties."""
-    beacon_errors: bool = False
+    coded_style: bool = False
     """Whether clients expect errors in the beacon API's format, `{"code", "message"}`."""
     coded_errors: tuple[CodedError, ...] = ()
     """The error codes that HAProxy itself recognises in providers' responses. They are used if the pool has no policy

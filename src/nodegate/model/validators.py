@@ -10,6 +10,12 @@ VALIDATORS_FEATURE = "validators"
 """The node feature that is required to receive validator registrations and to produce blocks. Nodes do not report it:
 `planner.validators.validator_nodes` selects the nodes that have it."""
 
+PREFIX = "nodegate/validators/"
+"""The keys under which a cluster shares the registrations."""
+
+MAX_KUBERNETES_BYTES = 640 * 1024
+"""The size limit of the shared registrations on Kubernetes, where they share one Secret of 1 MiB with other keys."""
+
 
 class RegistrationState(StrEnum):
     """Whether a beacon node has received the validator registrations that the gateway has stored."""

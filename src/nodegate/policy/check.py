@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
+from nodegate.base.chains import has_trait
 from nodegate.base.net.origins import can_match
 from nodegate.errors import BadDocument, Fault
 from nodegate.policy.controls import exposures, needs_named_key
@@ -263,7 +264,7 @@ def _cached(policy: Policy) -> Iterable[RawFinding]:
     for name, method in _open_methods(policy):
         if method.cache and not policy.is_read(method):
             yield _warning(("methods", name, "cache"), "has no effect: only reads are cached")
-        if method.epoch_cache and policy.kind != "rebased":
+        if method.epoch_cache and not has_trait(policy.kind, "epoch_cache"):
             yield _warning(
                 ("methods", name, "epoch_cache"), "has no effect: only the kind rebased has such epochs"
             )
@@ -305,9 +306,9 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
             yield _error(("methods", name, "retry_statuses"), "only idempotent calls are retried")
         if method.not_found and method.lookup is False and not method.search_height:
             yield _warning(("methods", name, "not_found"), "has no effect without lookup")
-        if method.registrations and policy.kind != "beacon":
+        if method.registrations and not has_trait(policy.kind, "registrations"):
             yield _error(("methods", name, "registrations"), "only beacon nodes have validator registrations")
-        if method.blobs is not None and (policy.kind != "beacon" or not method.blobs.isdecimal()):
+        if method.blobs is not None and not (has_trait(policy.kind, "blobs") and method.blobs.isdecimal()):
             yield _error(("methods", name, "blobs"), "must be the number of a path segment of the beacon API")
         key = ("methods", name, "feature_only")
         if method.feature_only and method.feature is None:

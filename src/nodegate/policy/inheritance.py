@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from nodegate.base.documents import Document
+from nodegate.model.companions import companion_facts
 from nodegate.policy.values import Policy
 
 _ACCESS_RULES = {
@@ -18,9 +19,6 @@ _ACCESS_RULES = {
     "cors": ("origins",),
     "head": ("user_agents_denied",),
 }
-
-_COUNTERPARTS = {"iota_executeTransactionBlock": "execute", "iota_dryRunTransactionBlock": "simulate"}
-"""The gRPC method that does the same as a JSON-RPC method."""
 
 _FORMAT_HEADERS = ("accept", "content-")
 """Name prefixes of headers that describe one API's format. Rules for them are not inherited."""
@@ -36,10 +34,11 @@ def access_rules(document: Document | None) -> dict[str, Any]:
         for table, names in _ACCESS_RULES.items()
     }
     rules["budget"] = dict(data.get("budget", {}))
+    counterparts = companion_facts().counterparts
     rules["methods"] = {
-        _COUNTERPARTS[name]: limits
+        counterparts[name]: limits
         for name, method in _tables(data, "methods")
-        if name in _COUNTERPARTS
+        if name in counterparts
         and (limits := {key: method[key] for key in ("deny", "restricted") if key in method})
     }
     head = data.get("head", {})

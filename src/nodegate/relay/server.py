@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import aiohttp
 from aiohttp import web
 
 from nodegate import __version__
+from nodegate.base.chains import parts
 from nodegate.base.pace import until_tick
 from nodegate.base.process.limits import own_resources
 from nodegate.errors import Malformed
@@ -28,7 +29,6 @@ from nodegate.haproxy.contract.headers import (
     GRPC,
     HEIGHTS,
     ID,
-    LOG_INDEX,
     POLICY_VERSION,
     POOL,
     REFERRAL,
@@ -44,33 +44,25 @@ from nodegate.relay.announcements import sessions_of
 from nodegate.relay.billing import Bill
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.event_streams import EventStream
-from nodegate.relay.grpc.server import GrpcProxy
-from nodegate.relay.grpc.whereabouts import Whereabouts
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
 from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
-    NO_RESPONSE,
     OVER_BUDGET,
     Call,
-    CallFailed,
-    RawJson,
-    encode_call,
     error,
     error_object,
     error_responses,
     is_error,
-    items_of,
     join_batch,
-    json_object,
     parse_batch,
     parse_call,
     parsed_size,
     to_bytes,
 )
-from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation, total_for
+from nodegate.relay.memory.budget import MemoryBudget, OverBudget, total_for
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
-from nodegate.relay.requests.calls.range_splitting import TOO_LARGE
+from nodegate.relay.parts import RelayPart, Services
 from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.messages.scanner import is_array
@@ -78,16 +70,15 @@ from nodegate.relay.requests.sending.sender import Sender, call_headers, policy_
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.routing.gateway import HaproxyGateway
 from nodegate.relay.routing.handler import Referrals
-from nodegate.relay.subscriptions import graphql
 from nodegate.relay.subscriptions.admission import Admission, Admitted
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
-from nodegate.relay.subscriptions.follower import Follower, keep_running
+from nodegate.relay.subscriptions.declared import DeclaredSubscriptions
+from nodegate.relay.subscriptions.relayed import Limits
+from nodegate.relay.tasks import keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
-from nodegate.trust.audits.auditor import Auditor
 
-MAX_PARSED_BYTES = 2**20
-"""The size limit for a node's response that the relay parses to serve a subscription or filter call."""
+T = TypeVar("T")
 
 PING_INTERVAL = 30.0
 """Seconds between pings on a client's idle WebSocket. A client that misses a pong is disconnected."""
@@ -125,24 +116,32 @@ class Server:
     def __init__(self, paths: Paths) -> None:
         receipts.count_in(paths.directory)
         self._paths = paths
-        self._followers: dict[str, Follower] = {}
         self._connections: dict[str, Connection] = {}
         self._event_streams: set[EventStream] = set()
         self._names = count(1)
         self._is_closing = False
         self._budget = MemoryBudget(total_for(own_resources().memory))
-        self._calls = SubscriptionCalls(self._follower, self._budget, paths)
         self._gateway = Client(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
-        self._referrals = Referrals(
-            HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
+        guards = self._dispatcher.guards
+        services = Services(
+            paths=paths,
+            budget=self._budget,
+            guards=guards,
+            gateway=self._gateway,
+            nodes=Nodes(paths.evidence_socket),
+            lanes=self._dispatcher.lanes,
+            limits=Limits(self._budget),
         )
-        nodes = Nodes(paths.evidence_socket)
-        whereabouts = Whereabouts(nodes, self._dispatcher.guards.members.of, time.monotonic)
-        self._grpc = GrpcProxy(paths, self._budget, whereabouts)
-        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
-        self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
-        self._auditor = Auditor(nodes, self._dispatcher.guards.members.of)
+        self._parts: list[RelayPart] = [part(services) for part in parts("relay")]
+        for part in self._parts:
+            self._dispatcher.handlers |= part.routes
+        self._declared = DeclaredSubscriptions(paths.reads_socket, services.limits)
+        methods = {name: method for part in self._parts for name, method in part.methods.items()}
+        self._calls = SubscriptionCalls(methods, self._declared)
+        self._referrals = Referrals(HaproxyGateway(paths, self._gateway, self._budget, guards))
+        self._revocations = Revocations(paths.api_keys, guards)
+        self._admission = Admission(paths, self._admitted, self._recheck, guards.policy_of)
         self.http = HttpServer(self._handle, self._take_over)
         """The protocol factory for the relay's listening sockets."""
         self._streams = web.Server(
@@ -169,16 +168,13 @@ class Server:
             await request.respond(HTTPStatus.NO_CONTENT, {})
         elif EVENT_STREAM in request.headers:
             await self._event_stream(request)
-        elif LOG_INDEX in request.headers:
-            await self._log_index(request)
+        elif endpoint := _first(part.endpoint_for(request) for part in self._parts):
+            await endpoint(request)
         elif request.method == "POST":
-            serve = _admit_graphql if graphql.is_graphql(request.headers) else self._call
-            await serve(request)
+            await self._call(request)
         elif CLIENT_NETWORK in request.headers:
             # The request is from a client, which must not reach the internal endpoints below.
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
-        elif request.method == "PUT":
-            await self._auditor.handle(request)
         elif self._is_closing and request.path == "/alive":
             # This relay is shutting down. Failing HAProxy's liveness check makes HAProxy wait for the relay that
             # replaces it.
@@ -206,35 +202,33 @@ class Server:
         return None
 
     async def _handle_stream(self, request: web.BaseRequest) -> web.StreamResponse:
-        if GRPC not in request.headers:
+        stream = _first(part.stream_for(request.headers) for part in self._parts)
+        if stream is None:
             return await self._websocket(request)
         with self._revocations.watching(request):
-            return await self._grpc.handle(request)
+            return await stream(request)
 
     def state(self) -> dict[str, Any]:
         """Return the relay's version and pid, and each pool's head and numbers of connections, subscriptions and
         filters."""
-        counts = count_open(self._open(), self._calls.filters.installed, "pool")
-        heads = {
-            pool: {"head": follower.chain.head and follower.chain.head.number, "node": follower.reads.node}
-            for pool, follower in self._followers.items()
-        }
+        counts = {pool: numbers for (pool, _), numbers in self._count_open(by_client=False).items()}
+        heads = {pool: head for part in self._parts for pool, head in part.heads().items()}
         pools = {pool: {**counts.get(pool, {}), **heads.get(pool, {})} for pool in counts | heads}
         return {"version": __version__, "revision": REVISION, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
-        counts = count_open(self._open(), self._calls.filters.installed, "pool", "client_id")
+        counts = self._count_open(by_client=True)
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
-        """Run the background jobs until cancelled: restore and expire filters, close connections that HAProxy would now
+        """Run the background jobs until cancelled: run the parts' jobs, close connections that HAProxy would now
         refuse, and have cache entries confirmed."""
-        jobs = (self._calls.filters.maintain, self._admission.run, self._dispatcher.confirm_backlog)
+        jobs = [job for part in self._parts for job in part.jobs]
+        jobs += self._admission.run, self._dispatcher.confirm_backlog
         await asyncio.gather(*map(keep_running, jobs))
 
     async def disconnect(self) -> None:
-        """End gRPC streams, event streams and WebSockets, asking their clients to reconnect."""
-        self._grpc.close()
+        """End event streams and WebSockets, asking their clients to reconnect."""
         for stream in self._event_streams:
             stream.drop("connect again")
         connections = list(self._connections.values())
@@ -252,54 +246,40 @@ class Server:
     async def close(self, within: float = 0.0) -> None:
         """Shut down. Requests that are still in flight after `within` seconds fail."""
         self._is_closing = True
-        self._calls.filters.hand_over()
+        for part in self._parts:
+            part.stop()
         await self.disconnect()
         # This makes aiohttp close its idle connections.
         self._streams.pre_shutdown()
         await asyncio.gather(self.http.shutdown(within), self._streams.shutdown(max(within, 0.01)))
-        for follower in self._followers.values():
-            await follower.close()
-        await self._calls.close()
+        for part in self._parts:
+            await part.close()
+        await self._declared.close()
         await self._admission.close()
-        await self._auditor.close()
         await self._dispatcher.close()
         self._referrals.close()
         self._gateway.close()
 
-    def _open(self) -> list[Connection]:
-        """The clients' WebSockets, except those that the relay has dropped and that are still closing."""
-        return [each for each in self._connections.values() if not each.dropped]
+    def _count_open(self, *, by_client: bool) -> dict[tuple[str, str], dict[str, Any]]:
+        connections = (each for each in self._connections.values() if not each.dropped)
+        filters = (each for part in self._parts for each in part.filters())
+        return count_open(connections, filters, by_client=by_client)
 
     def _admitted(self) -> list[Admitted]:
         return [*self._connections.values(), *self._event_streams]
 
-    def _follower(self, pool: str) -> Follower:
-        if pool not in self._followers:
-            self._followers[pool] = Follower(
-                pool, self._paths.reads_socket, self._budget, self._dispatcher.guards
-            )
-        return self._followers[pool]
-
-    async def _log_index(self, request: Request) -> None:
-        """Serve a request that asks which of some servers have indexed a block's logs. The response has one line per
-        server, `STATE HEIGHT HASH SERVER`, with a state such as `indexed`, `late` or `absent`."""
-        block, *servers = request.headers[LOG_INDEX].split(" ")
-        states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
-        lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())
-        await request.respond(HTTPStatus.OK, {"content-type": "text/plain"}, "".join(lines).encode())
-
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
-        is_graphql = graphql.is_graphql(request.headers)
+        protocol = _first(part.subprotocol_for(request.headers) for part in self._parts)
         socket = web.WebSocketResponse(
             heartbeat=PING_INTERVAL,
             autoping=False,
             compress=False,
-            max_msg_size=graphql.MAX_MESSAGE_BYTES if is_graphql else MAX_BODY_BYTES,
-            protocols=(graphql.PROTOCOL,) if is_graphql else (),
+            max_msg_size=protocol.max_message_bytes if protocol else MAX_BODY_BYTES,
+            protocols=(protocol.name,) if protocol else (),
         )
-        if is_graphql and socket.can_prepare(request).protocol is None:
+        if protocol and socket.can_prepare(request).protocol is None:
             return web.Response(
-                status=HTTPStatus.BAD_REQUEST, text=f"ask for the subprotocol {graphql.PROTOCOL}\n"
+                status=HTTPStatus.BAD_REQUEST, text=f"ask for the subprotocol {protocol.name}\n"
             )
         await socket.prepare(request)
         assert request.transport is not None
@@ -320,14 +300,16 @@ class Server:
         self._connections[name] = connection
         try:
             with self._revocations.watching(request, connection.drop):
-                if is_graphql:
-                    limit = int(request.headers[SUBSCRIPTION_LIMIT])
-                    await self._calls.graphql_session(connection, self._gateway, limit).serve()
+                if protocol:
+                    await protocol.serve(connection, int(request.headers[SUBSCRIPTION_LIMIT]))
                 else:
                     await connection.serve(partial(connection.start_call, self._gateway))
         finally:
             del self._connections[name]
-            self._calls.forget(connection)
+            connection.dropped = True
+            self._declared.forget(connection)
+            for part in self._parts:
+                part.forget(connection)
             if connection.transport.is_closing():
                 # Close the WebSocket even though its connection is already closing. That stops aiohttp's ping timer,
                 # which would keep a partly received message in memory.
@@ -408,7 +390,7 @@ class Server:
                 max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
                 connection=self._connections.get(headers.get(CONNECTION, "")),
                 websocket=bool(headers.get(CONNECTION)),
-                call=lambda method, params: self._call_as_client(request, reservation, method, params),
+                fetch=lambda body: Sender(self._gateway, request, reservation).fetch(body),
                 declared=self._dispatcher.guards.subscriptions(headers[POOL]),
                 request=headers.get(ID, ""),
             )
@@ -424,28 +406,6 @@ class Server:
             for chunk in chunks:
                 await writer.write(chunk)
             return len(chunks) > 1 or not is_error(chunks[0])
-
-    async def _call_as_client(
-        self, request: Request, reservation: Reservation, method: str, params: list[Any]
-    ) -> Any:
-        """Make a call on the client's behalf and within its limits, and return the result. The result of `eth_getLogs`
-        stays unparsed, as `RawJson`. Raises CallFailed."""
-        body = encode_call(method, params)
-        is_logs = method == "eth_getLogs"
-        try:
-            response = await Sender(self._gateway, request, reservation).fetch(body)
-        except OSError as cause:
-            raise CallFailed(NO_RESPONSE) from cause
-        except OverBudget:
-            raise CallFailed(TOO_LARGE if is_logs else OVER_BUDGET) from None
-        if is_logs and (items := items_of(response.body, "1")) is not None:
-            return RawJson([b"[", items, b"]"])
-        if len(response.body) > MAX_PARSED_BYTES:
-            raise CallFailed(OVER_BUDGET)
-        document = json_object(response.body)
-        if document.get("error") or "result" not in document:
-            raise CallFailed(document.get("error") or NO_RESPONSE)
-        return document["result"]
 
 
 async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
@@ -495,11 +455,8 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
     await server.close(WORKER_DRAIN_TIMEOUT)
 
 
-async def _admit_graphql(request: Request) -> None:
-    """Respond with 204 to the POST by which the relay has HAProxy check a GraphQL subscription. If that POST arrives
-    back here, HAProxy has allowed the subscription. A POST that comes directly from a client is refused."""
-    is_from_session = bool(request.headers.get(CONNECTION))
-    await request.respond(HTTPStatus.NO_CONTENT if is_from_session else HTTPStatus.UPGRADE_REQUIRED, {})
+def _first(claims: Iterable[T | None]) -> T | None:
+    return next(filter(None, claims), None)
 
 
 def _is_for_dispatcher(request: Request) -> bool:

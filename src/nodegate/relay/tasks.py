@@ -3,10 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
+log = logging.getLogger("nodegate.subscriptions")
+
 T = TypeVar("T")
+
+RESTART_DELAY = 1.0
+"""Seconds before a background loop, such as the polling for new blocks, is restarted after an exception."""
+
+
+async def keep_running(run: Callable[[], Awaitable[None]]) -> None:
+    """Run an endless loop, and restart it whenever it fails."""
+    while True:
+        try:
+            await run()
+        except Exception:
+            log.exception("%s failed; restarting it", run)
+        await asyncio.sleep(RESTART_DELAY)
 
 
 async def cancel_all(tasks: Iterable[asyncio.Future[Any]]) -> None:

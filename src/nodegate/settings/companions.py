@@ -3,18 +3,10 @@
 
 from __future__ import annotations
 
-from nodegate.model.companions import COMPANION_KIND, SUFFIX, companion_name
+from nodegate.base.chains import COMPANION_KIND
+from nodegate.model.companions import SUFFIX, companion_facts, companion_name
 from nodegate.settings.pools import PoolSettings
 from nodegate.settings.sections import Settings
-
-SERVICE_PATHS = (
-    "/iota.grpc.v1.ledger_service.LedgerService",
-    "/iota.grpc.v1.move_package_service.MovePackageService",
-    "/iota.grpc.v1.state_service.StateService",
-    "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService",
-)
-"""The path prefixes of IOTA's gRPC services. Calls are routed by path rather than content type, because a browser's
-preflight request has no content type."""
 
 _NOT_INHERITED = frozenset(
     {"grpc", "policy", "upstream_path", "upstream_host", "app", "cache_changing_state", "scaling"}
@@ -71,7 +63,7 @@ def serving_pool(settings: Settings, pool: str, kind: str) -> str:
 
 def _companion(primary: PoolSettings, own: PoolSettings) -> PoolSettings:
     values = {name: getattr(primary, name) for name in primary.model_fields_set - _NOT_INHERITED}
-    values |= {"kind": COMPANION_KIND, "paths": SERVICE_PATHS, "strip_path": False}
+    values |= {"kind": COMPANION_KIND, "paths": companion_facts().services, "strip_path": False}
     if primary.policy == "off":
         values["policy"] = "off"
     return PoolSettings().model_copy(

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
 
+from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.documents import Document, KeyPath
 from nodegate.base.files.pem import check_plain, read_ca_bundle, read_chain, read_pem
 from nodegate.base.files.text import UnusableFile, is_missing, read_text
@@ -14,7 +15,6 @@ from nodegate.base.net.addresses import is_address, split_host_port
 from nodegate.base.plugins import unknown_kind_message
 from nodegate.base.text.suggestions import did_you_mean
 from nodegate.errors import Fault
-from nodegate.model.companions import COMPANION_KIND, PRIMARY_KIND
 from nodegate.settings.alerts import channel_class
 from nodegate.settings.companions import companion_pools, name_fault
 from nodegate.settings.fabio import read_htpasswd

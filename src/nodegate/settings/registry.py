@@ -65,7 +65,7 @@ def _as_list(value: object) -> object:
 
 def _checked_service(text: str) -> str:
     try:
-        name = text.format(kind="iri", pool="main")
+        name = text.format(kind="kind", pool="main")
     except (KeyError, IndexError, ValueError) as error:
         raise ValueError(f"{text!r}: the only placeholders are {{kind}} and {{pool}}") from error
     if re.fullmatch(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?", name) is None:

@@ -12,8 +12,8 @@ from pathlib import Path
 from nodegate.base.files.sqlite import DatabaseSpec, SqliteStore
 from nodegate.errors import Conflict, NotFound
 from nodegate.model import Seconds
-from nodegate.nodes.registry.embedded.registry import DatabaseFile
 from nodegate.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock, version_of
+from nodegate.store.database_file import DatabaseFile
 
 POLL_INTERVAL = 1.0
 """Seconds between reads of the file while waiting for a change. The file is read even if it seems unchanged, so that

@@ -19,6 +19,7 @@ from nodegate.policy.values import Policy
 from nodegate.relay.cache.backend import node_id_of
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.nodes import Nodes
+from nodegate.relay.cache.proofs import Ruling, proofs_by_method
 from nodegate.relay.cache.reports import Dispute, Verdict
 from nodegate.relay.cache.state import PoolState
 from nodegate.trust import rulings
@@ -49,6 +50,7 @@ class Disputes:
 
     def __init__(self, socket: Path, verdicts: Iterable[Verdict]) -> None:
         self._socket = socket
+        proofs_by_method()  # loads their code now, because an upgrade may replace the files later
         self._open = {each.dispute.key: each for each in verdicts}
 
     @property
@@ -125,9 +127,7 @@ class Disputes:
         else:
             self._open[key] = structs.replace(verdict, reviewed_at=now)
 
-    async def _ask(
-        self, verdict: Verdict, pools: Mapping[str, PoolState]
-    ) -> tuple[bool, rulings.Ruling | None]:
+    async def _ask(self, verdict: Verdict, pools: Mapping[str, PoolState]) -> tuple[bool, Ruling | None]:
         """Repeat a disputed call on the nodes that disagreed, plus tie-breakers. Returns whether all nodes that
         disagreed gave a result, and which nodes are wrong (None unless the results differ)."""
         dispute = verdict.dispute
@@ -169,7 +169,7 @@ def _is_due(verdict: Verdict, now: float) -> bool:
     return abs(now - verdict.reviewed_at) >= interval  # the clock may have been set back
 
 
-def _ruled(verdict: Verdict, ruling: rulings.Ruling) -> Verdict:
+def _ruled(verdict: Verdict, ruling: Ruling) -> Verdict:
     """Update a dispute's stored `verdict` with the `ruling` from repeating its call. An undecided ruling changes
     nothing, so a node still counts as wrong after the tie-breaking node has gone."""
     if not ruling.wrong:

@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import aiohttp
 import pytest
 
+from nodegate.chains.evm.relay import block_logs
+from nodegate.chains.evm.relay.log_index import LogIndex
 from nodegate.model import Heights
 from nodegate.model.node_heights import NodeHeight, PoolHeights
-from nodegate.relay.subscriptions import block_logs
-from nodegate.relay.subscriptions.log_index import LogIndex
 from support import until
 from support.dataplane.dataplane_support import Answer, Request, server
 from support.dataplane.rpc_nodes import ADDRESS, RpcPool, responding, rpc, rpc_pool

@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.relay.subscriptions.topics import PENDING
+from nodegate.chains.evm.topics import PENDING
 from support import TEST_TIMEOUT, until
 from support.dataplane.cache_rig import rpc
 from support.gateway import QUICK, Gateway, declared

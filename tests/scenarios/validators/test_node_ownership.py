@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from aiohttp import ClientSession
 
+from nodegate.chains.beacon.registrations.formats import FEE_RECIPIENTS
 from nodegate.lab.beacon.validators import PROPOSERS
-from nodegate.relay.validators.formats import FEE_RECIPIENTS
 from support import until
 from support.clients.validator_registrations import ALICE, fee_recipient
 from support.gateway import Gateway, quick_lab

@@ -13,12 +13,7 @@ import psutil
 import pytest
 from aiohttp import ClientSession
 
-from nodegate.daemon.relay_control.process import KNOWN_MODULES
-from nodegate.haproxy.runtime.alive import find_processes
-from nodegate.lab.beacon.node import BeaconNode
-from nodegate.lab.beacon.validators import PROPOSERS, ZERO_ADDRESS, Registrations
-from nodegate.lab.lab import Lab
-from nodegate.relay.validators.formats import (
+from nodegate.chains.beacon.registrations.formats import (
     BUILDER_REGISTRATIONS,
     COMMITTEE_SUBSCRIPTIONS,
     FEE_RECIPIENTS,
@@ -26,7 +21,12 @@ from nodegate.relay.validators.formats import (
     SYNC_SUBSCRIPTIONS,
     Topic,
 )
-from nodegate.relay.validators.store import RegistrationStore, Scope
+from nodegate.chains.beacon.registrations.store import RegistrationStore, Scope
+from nodegate.daemon.relay_control.process import KNOWN_MODULES
+from nodegate.haproxy.runtime.alive import find_processes
+from nodegate.lab.beacon.node import BeaconNode
+from nodegate.lab.beacon.validators import PROPOSERS, ZERO_ADDRESS, Registrations
+from nodegate.lab.lab import Lab
 from support import free_port, is_running, until
 from support.clients.validator_registrations import (
     ALICE,

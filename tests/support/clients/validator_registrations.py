@@ -6,7 +6,7 @@ import json
 import random
 from typing import Any
 
-from nodegate.relay.validators.formats import Registration, Topic, parse
+from nodegate.chains.beacon.registrations.formats import Registration, Topic, parse
 
 ALICE = "0x" + "a1" * 20
 BOB = "0x" + "b0" * 20

@@ -30,9 +30,8 @@ from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job
 from nodegate.relay.routing.context import Recent, RoutingContext
 from nodegate.relay.routing.decide import decide
+from nodegate.relay.routing.index_states import IndexState, NodeIndex
 from nodegate.relay.routing.ports import NodeRequest, Response
-from nodegate.relay.subscriptions.block_logs import IndexState
-from nodegate.relay.subscriptions.log_index import NodeIndex
 
 HEAD = 1000
 NEVER = float("inf")

@@ -11,7 +11,7 @@ import rlp
 from aiohttp import web
 from eth_utils import keccak
 
-from nodegate.model.blooms import bloom_of
+from nodegate.chains.evm.blooms import bloom_of
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.jsonrpc import to_bytes
 from support import free_port

@@ -17,7 +17,7 @@ import pytest
 from nodegate.keys import store
 from nodegate.keys.definitions import KeyRecord, KeySettings, first_retained_day, has_lost_access
 from nodegate.keys.guard_files import PART_RECORDS
-from nodegate.keys.metrics import MAX_LABELLED_KEYS, KeyCollector
+from nodegate.keys.metrics import MAX_LABELLED_KEYS, key_metrics
 from nodegate.keys.store import KeyStore
 from nodegate.keys.usage import sharing
 from nodegate.keys.usage.database import Period, UsageStore
@@ -223,14 +223,13 @@ def test_csv_cells_stay_text() -> None:
 
 
 def test_metrics_have_a_bounded_number_of_series_and_lose_no_call() -> None:
-    collector = KeyCollector()
-    collector.rows = [
+    rows = [
         KeyRow(
             name=f"k{number}", state="active", calls_per_day=1000, calls_today=number, calls_this_month=number
         )
         for number in range(1001)
     ]
-    states, calls, quotas = (family.samples for family in collector.collect())
+    states, calls, quotas = (family.samples for family in key_metrics(rows))
     assert {each.labels["state"]: each.value for each in states}["exhausted"] == 1
     assert (len(calls), len(quotas)) == (2 * MAX_LABELLED_KEYS + 2, MAX_LABELLED_KEYS)
     assert sum(each.value for each in calls) == 2 * sum(range(1001))

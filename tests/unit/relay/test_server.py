@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from nodegate.chains.evm import relay as evm
 from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
@@ -28,7 +29,6 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.relay.__main__ import LOG_REPEAT_INTERVAL, RepeatFilter
 from nodegate.relay.server import Server, serve
-from nodegate.relay.subscriptions.calls import SubscriptionCalls
 from support import TEST_TIMEOUT
 
 
@@ -105,7 +105,7 @@ async def test_odd_parameters_are_the_clients_fault(tmp_path: Path, params: obje
 async def test_a_bug_in_the_relay_is_an_internal_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(SubscriptionCalls, "_ready")
+    monkeypatch.delattr(evm.Part, "_ready")
     assert await asked(tmp_path, {"id": 1, "method": "eth_newFilter"}) == INTERNAL_ERROR
 
 

@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from nodegate.chains.evm.relay import follower
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     CLIENT,
@@ -28,7 +29,6 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.server import Server
-from nodegate.relay.subscriptions import follower
 from support import remove_folder, until
 
 OWN = {

@@ -6,6 +6,7 @@ import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,9 @@ import pytest
 from aiohttp import web
 
 from nodegate.base.documents import parse
+from nodegate.chains.iri.relay import handle_get_trytes
 from nodegate.haproxy.contract import referrals
+from nodegate.haproxy.contract.decision import Route
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
     CACHED_CALLS,
@@ -98,6 +101,7 @@ async def service(
     gateway = Client(paths.calls_socket)
     budget = MemoryBudget(memory)
     bodies = Dispatcher(paths, gateway, budget)
+    bodies.handlers[Route.IRI_TRANSACTIONS] = partial(handle_get_trytes, bodies.lanes, bodies.guards.members)
     loop = asyncio.get_running_loop()
     headers = {
         CLIENT: "192.0.2.1",

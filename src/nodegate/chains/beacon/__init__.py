@@ -58,7 +58,7 @@ _RESPONSES = Responses(
 class Beacon(KindAdapter):
     kind = "beacon"
     # Sessions are sticky, because a validator tells its node in advance what it will need, and must return there.
-    traffic = Traffic(responses=_RESPONSES, affinity=True, beacon_errors=True)
+    traffic = Traffic(responses=_RESPONSES, affinity=True, coded_style=True)
     criteria = Criteria(unit="slot", max_lag=2, min_peers=1, max_latency=Seconds(2.0))
 
     conventions = Conventions(

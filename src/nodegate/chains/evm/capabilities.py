@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from nodegate.chains.evm.blooms import parse_entry
 from nodegate.chains.evm.checks import balance_call, is_offered, sample_of, send
 from nodegate.chains.evm.headers import block_call, header_call
 from nodegate.chains.evm.history import is_conclusive
@@ -12,7 +13,6 @@ from nodegate.kinds.documents import dig
 from nodegate.kinds.fields import optional_hash, optional_quantity, parse_balance
 from nodegate.kinds.jsonrpc import Call, Reply
 from nodegate.model import LOG_WINDOW_BLOCKS, Balances, BlockRef, LogAbsence, LogWitness, Node
-from nodegate.model.blooms import parse_entry
 
 
 def balances(node: Node, *, account: str | None, recent: int) -> Conversation[Balances | None]:

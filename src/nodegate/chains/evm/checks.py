@@ -12,6 +12,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from nodegate.base.text.formats import plural
+from nodegate.chains.evm.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
 from nodegate.chains.evm.headers import block_call, header_call
 from nodegate.chains.evm.proofs import header_matches
 from nodegate.kinds.adapter import Conversation, is_on
@@ -31,7 +32,6 @@ from nodegate.model import (
     Reading,
     SpotCheck,
 )
-from nodegate.model.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
 
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40

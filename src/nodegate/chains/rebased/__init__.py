@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from nodegate.base.chains import facts_of
 from nodegate.chains.rebased import epochs, history
 from nodegate.chains.rebased.checkpoints import checkpoints
 from nodegate.chains.rebased.history import PROVIDER_RECHECK_SECONDS, RECHECK_SECONDS
@@ -48,7 +49,7 @@ _KNOWN_METHOD = "known_method"
 """The names of the options in which probes remember a node's chain id, its version and when that was requested, and its
 name for `iota_getCheckpoints`. Operators cannot set them."""
 
-METRICS_PORT: Final = 9184
+METRICS_PORT: Final = facts_of("rebased", "metrics_port", int, 0)
 """The default port of a node's Prometheus metrics."""
 
 PEERS: Final = (

@@ -13,6 +13,7 @@ import typer
 from rich.live import Live
 from typer import Argument, Option
 
+from nodegate.base.chains import PRIMARY_KIND
 from nodegate.cli.nodes import changing, errors, roll, transfer
 from nodegate.cli.nodes.changing import WaitTimeout, warn_duplicate_addresses
 from nodegate.cli.nodes.naming import no_such_nodes
@@ -39,7 +40,7 @@ from nodegate.cli.shared.options import JsonOptions
 from nodegate.cli.shared.waiting import note_on_interrupt, until
 from nodegate.errors import NotFound, Unavailable
 from nodegate.model import Status
-from nodegate.model.companions import LABEL, PRIMARY_KIND, companion_name
+from nodegate.model.companions import LABEL, companion_name
 from nodegate.views.state_index import state_index_advice
 
 if TYPE_CHECKING:

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.files.text import read_text
 from nodegate.base.kind_files import FOLDER_VARIABLE, kind_folder
 from nodegate.base.net.addresses import host_port, is_loopback, split_host_port, url_host_port
@@ -24,14 +25,14 @@ from nodegate.errors import Conflict
 from nodegate.host.provision.document import Fleet, User
 from nodegate.host.provision.firewall import public_ports
 from nodegate.host.provision.gateway_config import HTTPS_PORT, with_https
-from nodegate.host.provision.kinds import KINDS
+from nodegate.host.provision.kinds import KINDS, RELEASED
 from nodegate.host.provision.reading import read_fleet
 from nodegate.host.provision.rebased import Release
 from nodegate.host.services import CONFIG
 from nodegate.host.setup import edits, machine, plan
 from nodegate.host.setup.answers import Answers
 from nodegate.host.setup.machine import FLEET
-from nodegate.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
+from nodegate.model.companions import LABEL
 from nodegate.settings import Settings, load_settings
 from nodegate.settings.companions import companion_pools
 from nodegate.settings.nodes import NodeSettings
@@ -138,7 +139,8 @@ def draft(stored: Answers | None, before: Settings | None, answers: Answers, cho
 def _config(answers: Answers, choices: Choices, before: Settings | None) -> str:
     node = choices.node
     if choices.release is not None:
-        node = NamedNode(f"rebased=http://127.0.0.1:{KINDS['rebased'].port}", grpc_port=KINDS["rebased"].grpc)
+        known = KINDS[RELEASED]
+        node = NamedNode(f"{known.gateway}=http://127.0.0.1:{known.port}", grpc_port=known.grpc)
     listen = init.LISTEN if answers.domain is None else host_port("::", HTTPS_PORT)
     text = "" if node is None else init.document(init.first_settings([node], listen), "")
     if before is not None:

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.net.addresses import url_host_port
 from nodegate.cli.shared.detection import NamedNode
-from nodegate.model.companions import COMPANION_KIND, LABEL, PRIMARY_KIND
+from nodegate.model.companions import LABEL
 from nodegate.settings import NodeSettings, Settings
 
 

@@ -20,7 +20,7 @@ from nodegate.health.facts import ReconcileFacts
 from nodegate.model import Heights, Instant, Node
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.policy.active import ActivePolicy
-from nodegate.relay.cache import logs, reports
+from nodegate.relay.cache import reports
 from nodegate.relay.cache.backend import Backend, Selection, Usage, node_id_of
 from nodegate.relay.cache.state import (
     CacheState,
@@ -31,6 +31,7 @@ from nodegate.relay.cache.state import (
 )
 from nodegate.relay.cache.store import open_backend
 from nodegate.relay.cache.writer import mark_deletion
+from nodegate.relay.known_calls import LOGS
 from nodegate.settings import CacheSettings
 from nodegate.trust.disputes import Disputes
 from nodegate.views.cache import PersistentFigures
@@ -243,7 +244,7 @@ class CacheService:
             self._deletions[selection] = f"pool {pool} has another chain"
         for node, source in state.sources.items():
             if source.first_logs and node in before.sources and before.sources[node].first_logs == 0:
-                selection = Selection(pool=pool, method=logs.METHOD, nodes=frozenset({source.label}))
+                selection = Selection(pool=pool, method=LOGS, nodes=frozenset({source.label}))
                 self._deletions[selection] = f"{node} lacks old logs"
 
     def _report(self, mismatch: reports.Mismatch) -> None:

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
+from nodegate.base.chains import of_all_chains
 from nodegate.base.pace import Sleep
 from nodegate.errors import Unavailable
-from nodegate.relay.subscriptions.topics import ALL
 from nodegate.views.models import OpenCounts, PoolSubscriptions, SubscriptionsView
 
 POLL_INTERVAL = 2.0
@@ -52,7 +52,8 @@ def parse_relay_state(reported: Mapping[str, Mapping[str, Any]], pools: Collecti
     rows = {}
     for pool in sorted({*pools, *reported}):
         row = reported.get(pool, {})
-        topics = dict.fromkeys(ALL, 0) | row.get("subscriptions", {})
+        # The known types are counted even at zero, so that their metrics always exist.
+        topics = dict.fromkeys(of_all_chains("topics"), 0) | row.get("subscriptions", {})
         rows[pool] = PoolSubscriptions.model_validate({**row, "subscriptions": topics})
     total = OpenCounts.sum_of(rows.values())
     heads = [f"{name} at {row.head:,} from {row.node}" for name, row in rows.items() if row.head is not None]

@@ -15,9 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from nodegate import __version__
+from nodegate.base.chains import parts
 from nodegate.base.files.private import TokenFile
-from nodegate.chains.beacon.daemon.replay import Replay
-from nodegate.chains.beacon.daemon.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
 from nodegate.components import GatewayContext
 from nodegate.daemon.audit_log.policies import AuditedPolicies
 from nodegate.daemon.audit_log.registry import AuditedRegistry
@@ -29,6 +28,7 @@ from nodegate.daemon.dominant_client import DominantClient
 from nodegate.daemon.hanging import HangingNodes, QuickProbe
 from nodegate.daemon.histories import HistoryMemory
 from nodegate.daemon.outliers import Outliers, direct_sender
+from nodegate.daemon.parts import DaemonPart
 from nodegate.daemon.policies import Policies
 from nodegate.daemon.policy_history import VersionedPolicies
 from nodegate.daemon.pool_chains import ChainMemory
@@ -68,7 +68,6 @@ from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.ports import clock_error
 from nodegate.relay.guards import Guards
-from nodegate.relay.validators.store import RegistrationStore
 from nodegate.settings import Settings
 from nodegate.store.sqlite import SqliteKeys
 from nodegate.trust import suspensions
@@ -127,10 +126,8 @@ class Daemon:
         self.alerting = self._make_alerting()
         self.cache = CacheService(settings.cache, directory.path, self.policies.in_use, self.alerting.emit)
         self.context = self._make_context()
-        self._validator_store = RegistrationStore(directory.path)
         self._exchanger = Exchanger(max_bytes=settings.probe.max_bytes)
         self._send = direct_sender(settings, self._exchanger)
-        self.replay = Replay(self._validator_store, self.clock.system, self.context.snapshot, self._ask)
         self.reconciler = self._make_reconciler()
         self.publisher: Publisher | None = None
         self._external: ConsulRegistry | KubernetesRegistry | None = None
@@ -150,11 +147,10 @@ class Daemon:
             directory, self.driver.paths, self._tokens.values, (self._revisions, self._suspensions_file)
         )
         self.audits = Audits(self.context, self.suspensions.report)
-        self.api_keys = ApiKeyService(
-            self.context, self.driver.paths, self.cluster.shared if self.cluster else None, self.cluster
-        )
+        shared = self.cluster.shared if self.cluster else None
+        self.api_keys = ApiKeyService(self.context, self.driver.paths, shared, self.cluster)
         self.context.api_keys = self.api_keys
-        self.shared_registrations = self._make_shared_registrations()
+        self.parts: list[DaemonPart] = [part(self.context, self._ask, shared) for part in parts("daemon")]
         self.scaler = Scaler(self.context, self._in_charge, self.registry.environ_for_commands)
         if self.cluster is not None:
             self.scaler.isolation = self.cluster.isolation
@@ -174,7 +170,8 @@ class Daemon:
             stack.push_async_callback(self.api_keys.close)
             stack.push_async_callback(self._revisions.close)
             stack.push_async_callback(self._suspensions_file.close)
-            stack.push_async_callback(self._validator_store.close)
+            for part in self.parts:
+                stack.push_async_callback(part.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
             await stack.enter_async_context(self._exchanger)
@@ -228,7 +225,9 @@ class Daemon:
             standings=lambda: self.outliers.standings,
             call_stats=lambda: self.outliers.stats,
             rescues=lambda: self.outliers.rescues,
-            validator_registrations=lambda: self.replay.states,
+            validator_registrations=lambda: {
+                node: state for part in self.parts for node, state in part.registrations().items()
+            },
             suspensions=lambda: self.suspensions.by_owner,
             audit_doubts=lambda: self.audits.doubts,
             context=self.context,
@@ -246,7 +245,7 @@ class Daemon:
     def _make_watch(self) -> Watch:
         log = self.driver.paths.access_log if self.settings.gateway.access_log else None
         dominant = None if log is None else DominantClient(self.context, self.driver)
-        return Watch(self.context, self.policies, log, dominant)
+        return Watch(self.context, self.policies, log, dominant, self.parts)
 
     def _make_context(self) -> GatewayContext:
         return GatewayContext(
@@ -321,14 +320,6 @@ class Daemon:
             self.publisher.leads = cluster.leads
         return cluster
 
-    def _make_shared_registrations(self) -> SharedRegistrations | None:
-        if self.cluster is None:
-            return None
-        max_bytes = MAX_KUBERNETES_BYTES if self.settings.registry.kubernetes else MAX_TOTAL_BYTES
-        return SharedRegistrations(
-            self._validator_store, self.cluster.shared, self.clock.system, self.context.snapshot, max_bytes
-        )
-
     def _peer_alerts(self, cluster: Cluster) -> PeerAlerts:
         """What the other gateways have published about their alerts, so that only one gateway sends each notification.
         While the registry is unavailable, this gateway acts as if it were alone."""
@@ -355,9 +346,8 @@ class Daemon:
             *self.quotas.faults,
             *self.api_keys.faults,
         ]
-        faults += (*self.chains.faults, *self.histories.faults, *self.replay.faults)
-        if self.shared_registrations:
-            faults += self.shared_registrations.faults
+        faults += (*self.chains.faults, *self.histories.faults)
+        faults += (fault for part in self.parts for fault in part.faults())
         faults += (*self.reconciler.consensus.faults, *self.reconciler.members.faults)
         if self.alerting.fault is not None:
             faults.append(self.alerting.fault)
@@ -492,7 +482,6 @@ class Daemon:
             "consensus": self.reconciler.consensus.run,
             "hanging nodes": partial(hanging.run, sleep),
             "outliers": partial(self.outliers.run, sleep),
-            "validator registrations": partial(self.replay.run, sleep),
             "history": self.watch.run,
             "connections": ConnectionWatch(self.context, self.driver.connections, self.driver.uploads).run,
             "events": partial(self.alerting.run, self.context.pace),
@@ -528,8 +517,8 @@ class Daemon:
             jobs["data loss"] = partial(self._show_losses, self._shared)
         if self.publisher is not None:
             jobs["services"] = self.publisher.run
-        if self.shared_registrations is not None:
-            jobs["shared validator registrations"] = self.shared_registrations.run
+        for part in self.parts:
+            jobs |= part.jobs
         if self.cluster is not None:
             jobs |= self.cluster.jobs()
             jobs["first sync"] = partial(self.cluster.first_sync.follow, self._fetch_cluster_state)

@@ -600,6 +600,10 @@ def _first_line(
     return line
 
 
+STAND_IN_METHOD = "eth_blockNumber"
+"""The method under which the relay's own reads are counted, whatever they call."""
+
+
 def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) -> str:
     """Build the first line of a decision that allows one of the gateway's own calls, free of charge. `timeout` is in
     ms."""

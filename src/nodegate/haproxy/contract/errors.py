@@ -13,8 +13,8 @@ class Style(Enum):
 
     PLAIN = "plain"
     """A body `{"error": TEXT}`, as IRI returns."""
-    BEACON = "beacon"
-    """The beacon API's body `{"code": STATUS, "message": TEXT}`, with the text repeated in `error`."""
+    CODED = "coded"
+    """A body `{"code": STATUS, "message": TEXT}`, as in the beacon API, with the text repeated in `error`."""
     JSON_RPC = "json-rpc"
     """A JSON-RPC 2.0 error response, with a code and a message."""
     GRPC = "grpc"
@@ -80,7 +80,7 @@ def retry_after(style: Style, seconds: str) -> str:
 
 
 def body(style: Style, status: int, text: str) -> str:
-    if style is Style.BEACON:
+    if style is Style.CODED:
         return json.dumps({"code": status, "message": text, "error": text})
     if style is not Style.JSON_RPC:
         return json.dumps({"error": text})

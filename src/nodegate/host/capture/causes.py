@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cache
 
+from nodegate.base.chains import ORIGINAL_KIND
 from nodegate.base.text.formats import span
 from nodegate.host.capture.tally import OTHERS, UnansweredGroup
 from nodegate.kinds import adapters, conventions_of
@@ -34,7 +35,7 @@ class Cause:
     advice: str
     rule: str = ""
     key: str = ""
-    kind: str = "iri"
+    kind: str = ORIGINAL_KIND
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

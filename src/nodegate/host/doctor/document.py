@@ -8,6 +8,7 @@ from pathlib import Path
 
 from pydantic import Field, field_validator
 
+from nodegate.base.chains import ORIGINAL_KIND
 from nodegate.base.documents import Document, load, validate
 from nodegate.base.plugins import installed_name, unknown_kind_message
 from nodegate.errors import Fault
@@ -22,7 +23,7 @@ class ExpectSection(Section):
     """`[expect]`: overrides for these hosts. None keeps the rule's default."""
 
     unit: str | None = Field(None, description="the node's systemd unit; None: detect it")
-    kind: str = Field("iri", description="node kind; none: do not query its API")
+    kind: str = Field(ORIGINAL_KIND, description="node kind; none: do not query its API")
     ssh_port: int | None = Field(None, ge=1, le=65535, description="SSH port; None: any port but 22")
     client_port: int | None = Field(None, ge=1, le=65535, description="gateway.listen's port")
     node_port: int | None = Field(None, ge=1, le=65535, description="the node's own API port")

@@ -1,44 +1,40 @@
 """API exposure check: builds the requests and parses the responses that show which commands are public. Pure.
 
-Most kinds have their own thorough probe for this (`Conventions.examination`). For EVM nodes, one harmless method
-per administrative namespace is called. No request changes anything.
+Most kinds have their own thorough probe for this (`Conventions.examination`). Others list harmless calls, by
+method, in the table `exposure` of their `facts.toml`. No request changes anything.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from itertools import starmap
+from typing import Any
 
+from nodegate.base.chains import facts_of
 from nodegate.errors import Malformed
 from nodegate.kinds import adapter_of, adapters, conventions_of
 from nodegate.model import Answer, Node, Question
 
-EVM_METHODS = (
-    "admin_nodeInfo",
-    "personal_listAccounts",
-    "debug_memStats",
-    "miner_stop",
-    "txpool_status",
-    "engine_exchangeCapabilities",
-)
-"""One method per administrative namespace. `miner_stop` deliberately gets an invalid parameter, so the call fails but
-still reveals that the namespace is open."""
 _NOT_FOUND = -32601
 _INCONCLUSIVE_STATUSES = frozenset({429, 502, 503, 504})
 """Statuses that may come from a proxy instead of the node. They do not show whether a command is closed."""
-_PARAMS: dict[str, list[object]] = {"miner_stop": [{}], "engine_exchangeCapabilities": [[]]}
+
+
+def listed_calls(kind: str) -> dict[str, list[Any]]:
+    return facts_of(kind, "exposure", dict[str, list[Any]], {})
 
 
 def has_exposure_check(kind: str) -> bool:
-    return kind == "evm" or bool(conventions_of(kind).examination)
+    return bool(listed_calls(kind) or conventions_of(kind).examination)
 
 
 def next_requests(kind: str, responses: Sequence[Answer]) -> tuple[Question, ...]:
     """Return the next requests to send; empty when done."""
-    if kind != "evm":
+    if not listed_calls(kind):
         return adapter_of(kind).ask(_node(kind), tuple(responses))
     if not responses:
-        return tuple(_call(name) for name in EVM_METHODS)
+        return tuple(starmap(_call, listed_calls(kind).items()))
     return ()
 
 
@@ -63,13 +59,13 @@ def first_requests() -> dict[str, dict[str, object]]:
 
 def exposed(kind: str, responses: Sequence[Answer]) -> tuple[str, ...]:
     """List the accepted commands. Raises Malformed if the responses do not fit the kind or are inconclusive."""
-    if kind != "evm":
+    if not listed_calls(kind):
         for response in responses[1:]:
             if response.status in _INCONCLUSIVE_STATUSES or 300 <= response.status < 400:
                 raise Malformed(f"cannot determine whether all commands are closed: status {response.status}")
         return adapter_of(kind).read(_node(kind), tuple(responses)).exposed
     return tuple(
-        name for name, response in zip(EVM_METHODS, responses, strict=True) if _is_open(name, response)
+        name for name, response in zip(listed_calls(kind), responses, strict=True) if _is_open(name, response)
     )
 
 
@@ -77,8 +73,8 @@ def _node(kind: str) -> Node:
     return Node(id="audited", url="http://audited", kind=kind, options=conventions_of(kind).examination)
 
 
-def _call(name: str) -> Question:
-    call = {"jsonrpc": "2.0", "id": 1, "method": name, "params": _PARAMS.get(name, [])}
+def _call(name: str, params: list[Any]) -> Question:
+    call = {"jsonrpc": "2.0", "id": 1, "method": name, "params": params}
     return Question(headers={"Content-Type": "application/json"}, body=json.dumps(call).encode())
 
 

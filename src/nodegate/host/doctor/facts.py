@@ -8,6 +8,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any
 
+from nodegate.base.chains import ORIGINAL_KIND
 from nodegate.host.rules import WANTED, Rule, Wanted
 from nodegate.model import Instant
 
@@ -47,7 +48,7 @@ class Expect:
     wanted: Wanted = WANTED
     ssh_port: int | None = None
     unit: str | None = None
-    kind: str = "iri"
+    kind: str = ORIGINAL_KIND
     version: str = ""
     extra_paths: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 

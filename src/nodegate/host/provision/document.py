@@ -376,6 +376,10 @@ class Fleet(Section):
         return found[1] if found and self.node and self.node.snapshot else None
 
 
+DraftedKind = Literal["rebased", "geth", "hornet", "iri"]
+WITH_NEIGHBOURS = ("iri", "hornet")
+"""The kinds whose nodes do not find their peers by themselves."""
+
 IRI_PORT = 14265
 SOURCES: Mapping[str, str] = {
     "iri": "https://github.com/iotaledger-archive/iri/releases",

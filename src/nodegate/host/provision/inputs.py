@@ -25,6 +25,7 @@ from nodegate.host.provision.acl import policies
 from nodegate.host.provision.document import Fleet
 from nodegate.host.provision.downloads import Report, downloaded_files
 from nodegate.host.provision.gateway_config import completed, is_completed
+from nodegate.host.provision.kinds import KINDS
 from nodegate.host.provision.reading import FleetFile
 from nodegate.host.provision.rebased import TOOL
 from nodegate.host.provision.rotation import Rotation
@@ -295,9 +296,11 @@ def check_jar(path: Path) -> None:
 
 def check_settings(kind: str, path: Path, text: str) -> None:
     """Raise UnusableFile for settings that the node could not read. `text` is empty for large or binary files."""
-    if kind == "rebased" and path.suffix == ".yaml" and not text:
+    if kind not in KINDS or not path.suffix or path.suffix != KINDS[kind].settings:
+        return
+    if path.suffix == ".yaml" and not text:
         raise UnusableFile("no text in UTF-8 of less than 64 kB, as the node's settings are")
-    if kind != "hornet" or path.suffix != ".json" or not text:
+    if path.suffix != ".json" or not text:
         return
     if text.startswith("\ufeff"):
         message = "it begins with a byte-order mark, and HORNET reads none: save it as UTF-8 without one"

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from nodegate.chains.rebased import METRICS_PORT
+from nodegate.base.chains import facts_of
 from nodegate.kinds.url_hints import ENGINE_PORT
 
 
@@ -34,6 +34,8 @@ class NodeKind:
     home: str = ""
     grpc: int | None = None
     packages: tuple[str, ...] = ()
+    settings: str = ""
+    """The suffix of the node's configuration files, if provisioning checks them."""
     other_apis: tuple[int, ...] = ()
     """The usual ports, apart from `port` and `grpc`, through which clients could bypass the gateway."""
 
@@ -56,14 +58,14 @@ class NodeKind:
 KINDS: Mapping[str, NodeKind] = {
     "hornet": NodeKind(
         name="hornet", program="hornet", port=14265, peers=((15600, "tcp"), (14626, "udp")), gateway="hornet",
-        files={"config.json": "config.json"}, fd_limit=16_384,
+        files={"config.json": "config.json"}, fd_limit=16_384, settings=".json",
         stop=330,  # HORNET allows its components five minutes to stop
     ),
     "rebased": NodeKind(
         name="iota-node", program="iota-node", port=9000, peers=((8084, "udp"),), gateway="rebased",
         files={f"config/{name}": name for name in ("fullnode.yaml", "genesis.blob", "migration.blob")},
         home="/opt/iota", fd_limit=65_536, stop=120, grpc=50051, packages=("ca-certificates", "libpq5"),
-        other_apis=(METRICS_PORT,),
+        other_apis=(facts_of("rebased", "metrics_port", int, 0),), settings=".yaml",
     ),
     "geth": NodeKind(
         name="geth", program="geth", port=8545, peers=((30303, "tcp"), (30303, "udp")), gateway="evm",
@@ -72,5 +74,8 @@ KINDS: Mapping[str, NodeKind] = {
         stop=300,  # geth flushes its latest state to disk before it exits
     ),
 }  # fmt: skip
+RELEASED = "rebased"
+"""The kind whose releases `provision` and `setup` can download."""
+
 STOP_TIMEOUT = 60
 """Seconds that a node may take to shut down if its kind is not in KINDS: IRI, or a plain command."""

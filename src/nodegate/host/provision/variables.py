@@ -64,9 +64,9 @@ def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
     programs = {}
     interfaces = []
     if (node := fleet.node) and "node" in parts:
-        if node.kind == "iri" and not node.java_package:
+        if node.jar is not None and not node.java_package:
             programs["node.java"] = node.java
-        elif node.kind != "iri" and node.command:
+        elif node.command:
             programs["node.command"] = node.command[0]
     if fleet.gateway and "gateway" in parts and fleet.gateway.program:
         programs["gateway.program"] = fleet.gateway.program

@@ -7,14 +7,16 @@ from typing import Any
 
 import tomlkit
 
+from nodegate.base.chains import PRIMARY_KIND
 from nodegate.base.net.addresses import host_port, split_host_port
 from nodegate.errors import BadDocument
 from nodegate.host.provision.document import Download
 from nodegate.host.provision.gateway_config import ACME_PORT, CERTIFICATE_FILE, HTTPS_PORT
+from nodegate.host.provision.kinds import RELEASED
 from nodegate.host.provision.rebased import RELEASE_FILES, Release
 from nodegate.host.rules import WANTED
 from nodegate.host.setup.plan import Ports
-from nodegate.model.companions import LABEL, PRIMARY_KIND
+from nodegate.model.companions import LABEL
 
 _POOL_KEYS_OF_NODE = ("chain", "grpc", "upstream_path")
 """The pool settings that describe a particular node. When `setup` switches to another node, even of the same kind, they
@@ -128,4 +130,4 @@ def with_release(fleet: str, release: Release | None) -> str:
     if not downloads:
         document.pop("downloads", None)
     text = tomlkit.dumps(document)
-    return text if release is None else f'{text}\n[node]\nkind = "rebased"\n{release.toml()}\n'
+    return text if release is None else f'{text}\n[node]\nkind = "{RELEASED}"\n{release.toml()}\n'

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import tomlkit
 
+from nodegate.base.chains import ORIGINAL_KIND
 from nodegate.host.provision.document import IRI_PEER_PORT
 from nodegate.host.provision.kinds import KINDS
 from nodegate.host.provision.rebased import Release
@@ -73,7 +74,7 @@ def _other_api_ports(kind: str) -> list[int]:
 
 
 def _peer_ports(kind: str) -> tuple[tuple[int, str], ...]:
-    if kind == "iri":
+    if kind == ORIGINAL_KIND:
         return ((IRI_PEER_PORT, "tcp"),)
     return next((each.peers for each in KINDS.values() if each.gateway == kind), ())
 

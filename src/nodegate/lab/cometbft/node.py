@@ -13,9 +13,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from nodegate.errors import Malformed
-from nodegate.haproxy.contract.url_calls import CALL_ID, Encoding, method_of, to_json_rpc
 from nodegate.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
+from nodegate.lab.cometbft.urls import CALL_ID, Encoding, method_of, params_in
 from nodegate.lab.faults import FaultName
 from nodegate.lab.http1 import Request
 from nodegate.lab.outcomes import Rejected, Reply, Upgraded, rpc_error_response, rpc_response
@@ -122,8 +121,9 @@ class CometNode(ChainNode):
         if request.headers.get("content-type") == "application/x-www-form-urlencoded":
             target += "&" + request.body.decode(errors="replace")
         try:
-            call = json.loads(to_json_rpc(target, METHODS[method_of(target)][1]))
-        except Malformed as error:
+            method = method_of(target)
+            call = {"id": CALL_ID, "method": method, "params": params_in(target, METHODS[method][1])}
+        except ValueError as error:
             return Reply(
                 status=500, document=rpc_response(CALL_ID, error=_invalid(str(error)).reply.document)
             )

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from nodegate.errors import Malformed
-from nodegate.kinds.fields import optional_quantity
 from nodegate.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
 from nodegate.lab.evm import habits, rpc_errors
+from nodegate.lab.evm.filters import matcher_of
 from nodegate.lab.evm.habits import Habit
 from nodegate.lab.faults import FaultName
 from nodegate.lab.http1 import Request
@@ -27,7 +27,6 @@ from nodegate.lab.outcomes import (
     rpc_response,
 )
 from nodegate.model import Instant, Seconds
-from nodegate.relay.subscriptions.topics import parse_filter
 
 LOGS_PER_BLOCK: Final = 10
 
@@ -236,10 +235,7 @@ def _height_by_hash(node: EvmNode, wanted: str, now: Instant) -> int | None:
 def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
     """eth_getLogs. Blocks older than the retained range have no logs."""
     wanted = params[0] if params and isinstance(params[0], dict) else {}
-    try:
-        criteria = parse_filter(wanted)
-    except Malformed as error:
-        raise rpc_rejection(-32602, str(error)) from error
+    matches = matcher_of(wanted)
     if "blockHash" in wanted:
         found = _height_by_hash(node, str(wanted["blockHash"]), now)
         if found is None:
@@ -255,7 +251,7 @@ def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
     logs = (log for height in heights for log in logs_of(height, node.hash_of(height, now)))
     if node.has_fault(FaultName.NO_LOGS):
         return []
-    return [log for log in logs if criteria.matches(log)]
+    return list(filter(matches, logs))
 
 
 def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
@@ -286,7 +282,8 @@ def _indexed_log(node: EvmNode, params: list[Any], now: Instant) -> dict[str, An
     """The log of the transaction whose hash is the first argument; None if the node cannot find that transaction.
 
     A lab transaction's hash is the sequence number of its only log."""
-    height, index = divmod(optional_quantity(params[0] if params else None) or 0, LOGS_PER_BLOCK)
+    is_hash = params and re.fullmatch("0x0*[0-9a-fA-F]{1,16}", str(params[0]))
+    height, index = divmod(int(params[0], 16) if is_hash else 0, LOGS_PER_BLOCK)
     if not node.chain.first <= height <= node.height(now):
         return None
     if any(_has_lost(node, fault, height, now) for fault in (FaultName.PRUNED, FaultName.PRUNED_INDEX)):

@@ -13,16 +13,17 @@ from typing import Any, Final
 
 from aiohttp import WSMsgType, web
 
-from nodegate.errors import Malformed
 from nodegate.lab.cometbft.node import CometNode
 from nodegate.lab.cometbft.websocket import CometSession
+from nodegate.lab.evm.filters import Matcher, matcher_of
 from nodegate.lab.evm.node import EvmNode
 from nodegate.lab.faults import FaultName
 from nodegate.lab.http1 import Request, format_request
-from nodegate.lab.outcomes import rpc_error_response, rpc_response
+from nodegate.lab.outcomes import Rejected, rpc_error_response, rpc_response
 from nodegate.lab.server import NodeServer
 from nodegate.model.refusals import INVALID_PARAMS, SERVER_ERROR
-from nodegate.relay.subscriptions.topics import HEADS, LOGS, RECEIPTS, Topic, parse_topic
+
+_TOPICS: Final = ("newHeads", "logs", "newPendingTransactions", "syncing")
 
 _POLL_INTERVAL: Final = 0.01
 """Seconds between checks for a new block."""
@@ -59,7 +60,7 @@ class _Session:
         self._node = node
         self._socket = socket
         self._target = target
-        self._topics: dict[str, Topic] = {}
+        self._topics: dict[str, tuple[str, Matcher]] = {}
 
     async def run(self) -> None:
         publisher = asyncio.create_task(self._publish())
@@ -90,15 +91,17 @@ class _Session:
         return response.partition(b"\r\n\r\n")[2].decode(errors="replace")
 
     def _subscribe(self, call: dict[str, Any]) -> dict[str, Any]:
-        try:
-            topic = parse_topic(call.get("params"))
-        except Malformed as error:
-            return rpc_error_response(call.get("id"), INVALID_PARAMS, str(error))
-        if topic.is_forwarded or topic.name == RECEIPTS:
-            message = f'no "{topic.name}" subscription in eth namespace'
+        params = call.get("params")
+        topic, criteria, *_ = [*params, None, None] if isinstance(params, list) else [None, None]
+        if topic not in _TOPICS:
+            message = f'no "{topic}" subscription in eth namespace'
             return rpc_error_response(call.get("id"), INVALID_PARAMS, message)
+        try:
+            matches = matcher_of(criteria if topic == "logs" and criteria is not None else {})
+        except Rejected as rejection:
+            return rpc_response(call.get("id"), error=rejection.reply.document)
         name = f"0x{token_hex(16)}"
-        self._topics[name] = topic
+        self._topics[name] = topic, matches
         return rpc_response(call.get("id"), result=name)
 
     def _unsubscribe(self, call: dict[str, Any]) -> dict[str, Any]:
@@ -120,8 +123,9 @@ class _Session:
             height = node.simulated.height(node.now())
             for new in range(max(known + 1, height - _MAX_CATCH_UP_BLOCKS), height + 1):
                 header, logs = node.simulated.header_and_logs(new, node.now())
-                for name, topic in list(self._topics.items()):
-                    for value in _notifications(topic, header, logs):
+                for name, (topic, matches) in list(self._topics.items()):
+                    # The mempool is empty, and the node is never syncing.
+                    for value in {"newHeads": [header], "logs": [*filter(matches, logs)]}.get(topic, ()):
                         await self._notify(name, value)
             known = height
 
@@ -130,11 +134,3 @@ class _Session:
         await self._socket.send_str(
             json.dumps({"jsonrpc": "2.0", "method": "eth_subscription", "params": params})
         )
-
-
-def _notifications(topic: Topic, header: dict[str, Any], logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    if topic.name == HEADS:
-        return [header]
-    if topic.name == LOGS and topic.logs is not None:
-        return [log for log in logs if topic.logs.matches(log)]
-    return []  # the mempool is empty, and the node is never syncing

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import fields, replace
 from typing import Any
 
+from nodegate.base.chains import JSON_RPC_DEFAULT, ORIGINAL_KIND
 from nodegate.base.documents import Document
 from nodegate.errors import BadDocument, Fault
 from nodegate.model import Seconds
@@ -21,6 +22,7 @@ from nodegate.settings.alerts import ALERT_EVENTS
 _HOUR = Seconds(3600.0)
 _MINUTE = Seconds(60.0)
 _CRITICAL = Severity.CRITICAL
+_PLAYBOOK = (ORIGINAL_KIND,)
 
 DEFAULT_RULES: tuple[Rule, ...] = (
     # The IRI playbook's alert InstanceDown: down for a minute.
@@ -28,18 +30,18 @@ DEFAULT_RULES: tuple[Rule, ...] = (
          mutes=("node-lag", "node-lag-critical", "few-neighbours", "many-neighbours", "many-neighbours-critical",
                 "node-still", "node-no-height", "withheld")),
     # IRI playbook: the solid milestone lags by more than 5, or more than 10, for an hour.
-    Rule(name="node-lag", on=("node-lag",), above=5, hold=_HOUR, node_kinds=("iri",)),
-    Rule(name="node-lag-critical", on=("node-lag",), above=10, hold=_HOUR, node_kinds=("iri",),
+    Rule(name="node-lag", on=("node-lag",), above=5, hold=_HOUR, node_kinds=_PLAYBOOK),
+    Rule(name="node-lag-critical", on=("node-lag",), above=10, hold=_HOUR, node_kinds=_PLAYBOOK,
          severity=_CRITICAL, mutes=("node-lag",)),
     # IRI playbook: fewer than 2 neighbours for a minute; more than 11, or more than 15, for an hour.
-    Rule(name="few-neighbours", on=("node-neighbours",), below=2, hold=_MINUTE, node_kinds=("iri",)),
-    Rule(name="many-neighbours", on=("node-neighbours",), above=11, hold=_HOUR, node_kinds=("iri",)),
-    Rule(name="many-neighbours-critical", on=("node-neighbours",), above=15, hold=_HOUR, node_kinds=("iri",),
+    Rule(name="few-neighbours", on=("node-neighbours",), below=2, hold=_MINUTE, node_kinds=_PLAYBOOK),
+    Rule(name="many-neighbours", on=("node-neighbours",), above=11, hold=_HOUR, node_kinds=_PLAYBOOK),
+    Rule(name="many-neighbours-critical", on=("node-neighbours",), above=15, hold=_HOUR, node_kinds=_PLAYBOOK,
          severity=_CRITICAL, mutes=("many-neighbours",)),
     # As in the IRI playbook: alert once a node's height has not risen for 30 minutes, plus a hold time of one minute.
     Rule(name="node-still", on=("node-still",), above=1800, hold=_MINUTE, severity=_CRITICAL),
     # As in the IRI playbook: alert once a node has reported no height for two minutes.
-    Rule(name="node-no-height", on=("node-no-height",), hold=Seconds(120.0), node_kinds=("iri", "evm"),
+    Rule(name="node-no-height", on=("node-no-height",), hold=Seconds(120.0), node_kinds=(*_PLAYBOOK, JSON_RPC_DEFAULT),
          severity=_CRITICAL),
     # The rules from here on do not come from the IRI playbook. The Prometheus rules that `nodegate render prometheus`
     # generates have the same conditions.

@@ -15,6 +15,7 @@ from typing import Literal
 
 from pydantic import ValidationError
 
+from nodegate.base.chains import ORIGINAL_KIND
 from nodegate.base.net.addresses import bracketed, is_address
 from nodegate.model import OWNER_LABEL, Intent, Node, Ownership, Provider, Scalar, Source, provider_of
 from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Instance
@@ -278,7 +279,7 @@ def _node(
         if META_PREFIX + key in instance.meta
     )
     kind, pool, maxconn, options = _from_meta(instance, legacy)
-    if legacy is not None and legacy.maxconn_pow is not None and kind != "iri":
+    if legacy is not None and legacy.maxconn_pow is not None and kind != ORIGINAL_KIND:
         errors.append(f"{label}: tag haproxy.maxconnpow has no effect: kind {kind} has no proof of work")
     host = bracketed(instance.address)
     hosts = (tag.options.treatment.host for tag in routing)
@@ -355,7 +356,7 @@ def _from_meta(
         default_pool = instance.service
     else:
         maxconn = legacy.maxconn
-        default_kind = "iri"
+        default_kind = ORIGINAL_KIND
         default_pool = "pow" if legacy.pow == "only" else "main"
     limit = meta.pop("maxconn", "")
     if re.fullmatch(r"[1-9][0-9]{0,6}", limit):
@@ -365,7 +366,7 @@ def _from_meta(
     options = _kind_options(meta)
     if kind == "http" and not {"expect_status", "expect_body"} & options.keys() and instance.checks:
         options["expect_status"] = LENIENT_STATUSES
-    if kind == "iri" and legacy is not None:
+    if kind == ORIGINAL_KIND and legacy is not None:
         own = {"pow": legacy.pow != "false", "maxconn_pow": legacy.maxconn_pow}
         options |= {key: value for key, value in own.items() if value and key not in options}
     return as_name(kind), as_name(pool), maxconn, options

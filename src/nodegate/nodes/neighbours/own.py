@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from nodegate.base.chains import facts_of
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.base.net.addresses import host_port, with_query
 from nodegate.base.net.http_client import Response, fetch
-from nodegate.chains.rebased import METRICS_PORT
 from nodegate.errors import BadDocument, Refused, Unavailable
 from nodegate.model import Node, Ownership, Source
 from nodegate.nodes.neighbours import clients
@@ -35,6 +35,15 @@ def is_own(node: Node) -> bool:
 def has_neighbour_api(node: Node) -> bool:
     """Whether the gateway may list and change this node's neighbours."""
     return is_own(node) and node.kind in tuple(NodeKind)
+
+
+def has_peer_metrics(node: Node) -> bool:
+    """Whether the gateway may read this node's peers from its metrics."""
+    return is_own(node) and bool(_metrics_port(node))
+
+
+def _metrics_port(node: Node) -> int:
+    return facts_of(node.kind, "metrics_port", int, 0)
 
 
 async def client_for(node: Node, settings: Settings, address: str | None) -> clients.Node:
@@ -64,7 +73,7 @@ async def rebased_peers(node: Node, address: str | None) -> Peers:
     the operator does not run the node, and Unavailable or Malformed if the metrics cannot be read."""
     if not is_own(node):
         raise Refused(f"{node.id} is not an own node")
-    port = int(node.options.get("metrics_port", METRICS_PORT))
+    port = int(node.options.get("metrics_port", _metrics_port(node)))
     url = f"http://{host_port(address or Target.of(node).connect_host, port)}"
     advice = (
         "let this gateway reach the node's `metrics-address`, and name its port in the option `metrics_port`"

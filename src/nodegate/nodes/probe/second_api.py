@@ -6,10 +6,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
+from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.net.addresses import url_host_port
 from nodegate.kinds import adapter_of, conventions_of
 from nodegate.model import Node, Reading
-from nodegate.model.companions import COMPANION_KIND, PRIMARY_KIND, url_at_port
+from nodegate.model.companions import url_at_port
 from nodegate.nodes.probe.once import probe_once
 from nodegate.ports import Clock
 from nodegate.settings import ProbeSettings

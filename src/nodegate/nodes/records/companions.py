@@ -6,15 +6,10 @@ from __future__ import annotations
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.text.spelling import says_no
 from nodegate.model import OWNER_LABEL, Inventory, Node, Source
-from nodegate.model.companions import (
-    COMPANION_KIND,
-    LABEL,
-    PRIMARY_KIND,
-    companion_name,
-    url_at_port,
-)
+from nodegate.model.companions import LABEL, companion_name, url_at_port
 from nodegate.model.trust import owner_of
 from nodegate.settings import Settings, checked_url
 from nodegate.settings.companions import companion_pools, serving_pool

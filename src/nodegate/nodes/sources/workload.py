@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 
+from nodegate.base.chains import chain_folders, facts_of
 from nodegate.base.net.addresses import host_port
 from nodegate.kinds import adapters, conventions_of
 from nodegate.settings import SourceSettings
@@ -33,9 +34,9 @@ _CLIENT_PORT_NAMES = (
     "http",
 )
 """Names of client ports, in order of preference."""
-_BEACON_PORT_NAMES = ("http-api", "grpc-gateway", "api", "http")
 _PRYSM_GRPC = ("rpc", 4000)
-"""Prysm calls its gRPC port `rpc`, the usual name of other nodes' HTTP port."""
+"""Prysm calls its gRPC port `rpc`, the usual name of other nodes' HTTP port. So the kinds' own `port_names`
+come first for it."""
 _MAX_ID_CHARS = 63
 
 
@@ -137,10 +138,9 @@ def choose_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
     hint = f"; it has {', '.join(sorted(map(str, ports)))}" if ports else "; it names none"
     if wanted:
         raise ValueError(f"it has no port {wanted!r}{hint}")
-    names = list(_CLIENT_PORT_NAMES)
-    if kind == "beacon" or (kind is None and _PRYSM_GRPC in named.items()):
-        names = [*_BEACON_PORT_NAMES, *names]
-    for name in names:
+    likely = [kind] if kind else chain_folders() if _PRYSM_GRPC in named.items() else []
+    own_names = (name for each in likely for name in facts_of(each, "port_names", list[str], []))
+    for name in (*own_names, *_CLIENT_PORT_NAMES):
         if name in named:
             return named[name]
     candidates = {

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from nodegate.base.chains import has_trait
 from nodegate.haproxy.config.firewall.policies import (
     LIMITS,
     MESSAGES,
@@ -75,8 +76,8 @@ def compile_policy(
 
 
 def _style(policy: Policy) -> Style:
-    if policy.kind == "beacon":
-        return Style.BEACON
+    if has_trait(policy.kind, "coded_style"):
+        return Style.CODED
     if policy.form == "jsonrpc":
         return Style.JSON_RPC
     return Style.PLAIN

@@ -23,7 +23,7 @@ from pathlib import Path
 from cachetools import FIFOCache
 from msgspec import Raw, structs
 
-from nodegate.relay.cache import evidence, logs, reports, roots, unconfirmed
+from nodegate.relay.cache import evidence, logs, reports, unconfirmed
 from nodegate.relay.cache.calls import (
     CacheableCall,
     Finding,
@@ -36,9 +36,11 @@ from nodegate.relay.cache.calls import (
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
+from nodegate.relay.cache.proofs import Proofs, proofs_by_method
 from nodegate.relay.cache.store import Entry, PoolCache
 from nodegate.relay.cache.witnesses import Candidate, Testimony, Witnesses
 from nodegate.relay.jsonrpc import result_of, unparsed_result
+from nodegate.relay.known_calls import BLOCK_BY_HASH, LOGS, RECEIPT
 from nodegate.relay.tasks import BackgroundTasks
 
 log = logging.getLogger("nodegate.cache")
@@ -103,7 +105,8 @@ class Admission:
 
     def __init__(self, directory: Path, nodes: Nodes, markers: unconfirmed.Markers) -> None:
         self._directory = directory
-        self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
+        self._proofs = proofs_by_method()
+        self._checks: dict[tuple[str, str, type[Proofs]], Proofs] = {}
         self._reported_at: dict[str, float] = {}
         """When the relay last reported to the daemon that two nodes' results differ, by a hash of the pool, method and
         nodes."""
@@ -283,14 +286,15 @@ class Admission:
 
     async def _passes_hash_checks(self, group: _Group, candidate: Candidate) -> bool:
         """Whether a result matches its block's hashes, as far as these can be checked on this chain."""
-        if group.method not in roots.METHODS or _claims_empty_block(candidate):
+        proofs = self._proofs.get(group.method)
+        if proofs is None or _claims_empty_block(candidate):
             return True
         cache = group.cache
         height = candidate.span.last
         fetch = None
         if not cache.state.sources[group.node].is_provider:
             fetch = partial(self._fetch, cache, group.node, height)
-        checks = self._checks[cache.name, cache.state.identity]
+        checks = self._checks.setdefault((cache.name, cache.state.identity, proofs), proofs())
         return await checks.accepts(group.method, height, candidate.entry.value, fetch)
 
     async def _fetch(self, cache: PoolCache, node: str, height: int, query: Query) -> bytes | None:
@@ -339,8 +343,8 @@ class Admission:
     async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
         """Whether the block at this height has no transactions, judging by the block itself. The cache checks this
         before it stores an empty list of receipts or traces, which nodes may also return after pruning them."""
-        block = await _cached(cache, height, roots.block_query(height, is_full=True))
-        block = block or await self._fetch(cache, node, height, roots.block_query(height, is_full=False))
+        block = await _cached(cache, height, evidence.block_query(height, is_full=True))
+        block = block or await self._fetch(cache, node, height, evidence.block_query(height, is_full=False))
         return block is not None and evidence.transaction_count(block) == 0
 
     async def _look_up(self, cache: PoolCache, node: str, call: CacheableCall) -> int | Finding:
@@ -356,9 +360,9 @@ class Admission:
         elif _has_own_fields(cache, call):
             return Finding.UNUSABLE
         elif call.method.endswith(_BY_TRANSACTION):
-            query = Query(method="eth_getTransactionReceipt", params=[call.block])
+            query = Query(method=RECEIPT, params=[call.block])
         else:
-            query = Query(method="eth_getBlockByHash", params=[call.block, False])
+            query = Query(method=BLOCK_BY_HASH, params=[call.block, False])
         if cache.state.sources[node].is_provider:
             node = next(iter(_other_own_nodes(cache, node)), node)
         result = await _cached(cache, call.block, query)
@@ -377,7 +381,7 @@ class Admission:
 def is_likely_stored(cache: PoolCache, method: str) -> bool:
     """Whether this pool can usually cache the method's results: it has a second node to confirm them, the setting
     `trust_single_node` is on, or they are blocks, which can be checked against their own hashes."""
-    return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.BLOCK_METHODS
+    return cache.settings.trust_single_node or cache.state.is_redundant or method in evidence.block_methods()
 
 
 def _other_own_nodes(cache: PoolCache, node: str) -> list[str]:
@@ -397,7 +401,7 @@ def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple
 def _is_complete(group: _Group) -> bool:
     # REST requests and `eth_getLogs` calls are confirmed one by one: REST has no batches, and one call for logs may
     # keep a node busy for seconds.
-    goes_alone = group.method == logs.METHOD or bool(group.candidates[0].query.target)
+    goes_alone = group.method == LOGS or bool(group.candidates[0].query.target)
     return goes_alone or group.size >= MAX_GROUP_BYTES or len(group.candidates) >= group.cache.state.max_batch
 
 
@@ -426,13 +430,13 @@ def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
         # Empty results other than lists are not cached on one node's word: a node that lacks the state may return "0x"
         # for any `eth_getCode` or `eth_call`.
         return value.startswith(b"[") or not is_empty(value)
-    if cache.state.is_redundant or candidate.query.method not in evidence.BLOCK_METHODS:
+    if cache.state.is_redundant or candidate.query.method not in evidence.block_methods():
         return False
     return evidence.transaction_count(value) is not None
 
 
 def _is_range(call: CacheableCall) -> bool:
-    return call.method == logs.METHOD and isinstance(call.block, int)
+    return call.method == LOGS and isinstance(call.block, int)
 
 
 def _has_own_fields(cache: PoolCache, call: CacheableCall) -> bool:
@@ -443,7 +447,7 @@ def _has_own_fields(cache: PoolCache, call: CacheableCall) -> bool:
 def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Finding:
     if _has_own_fields(cache, call):
         return height_in_fields(result, call.block, cache.state.rules[call.method].height)
-    if call.method == logs.METHOD and isinstance(call.block, int):
+    if call.method == LOGS and isinstance(call.block, int):
         return call.block
     return height_of(result, call.block)
 
@@ -461,7 +465,7 @@ def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
 
 def _claims_empty_block(candidate: Candidate) -> bool:
     value = candidate.entry.value
-    return value.startswith(b"[") and candidate.query.method != logs.METHOD and is_empty(value)
+    return value.startswith(b"[") and candidate.query.method != LOGS and is_empty(value)
 
 
 def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | None:
@@ -472,7 +476,7 @@ def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | N
         span=Span(height, height),
         entry=Entry(call.key, call.method, call.request, result),
     )
-    if call.method != logs.METHOD:
+    if call.method != LOGS:
         return candidate
     log_query = logs.parse_query(call)
     span = log_query.span if log_query else candidate.span
@@ -489,7 +493,7 @@ def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | by
     then parses the whole response."""
     if len(response) < MIN_LARGE_BYTES or not isinstance(call.block, int):
         return None
-    if call.method == logs.METHOD or _has_own_fields(cache, call):
+    if call.method == LOGS or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
     # Accept only a non-empty object or array. The result was sliced out of the response without parsing, so it may be

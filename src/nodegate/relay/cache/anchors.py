@@ -12,8 +12,8 @@ from collections.abc import Collection
 import msgspec
 from cachetools import FIFOCache
 
+from nodegate.base.chains import facts_of
 from nodegate.base.text.placeholders import dig, fill
-from nodegate.chains.beacon.history import HEADERS
 from nodegate.kinds.fields import optional_hash
 from nodegate.model import BlockRef
 from nodegate.relay.cache.evidence import Query, unpack_document
@@ -111,10 +111,10 @@ class Anchors:
 
 def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:
     """Return the query for the block at a height, and the path of the hash in its result. Return None if the pool's
-    policy defines no block request."""
-    if state.kind == "beacon":
-        query = Query(method="headers", target=f"{HEADERS}{height}", accept="application/json")
-        return query, "data.root"
+    policy defines no block request, and its kind's table `anchor` no REST request."""
+    if rest := facts_of(state.kind, "anchor", dict[str, str], {}):
+        target = rest["path"].format(height=height)
+        return Query(method=rest["method"], target=target, accept="application/json"), rest["field"]
     request = state.block_request
     if request is None:
         return None

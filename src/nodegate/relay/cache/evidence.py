@@ -9,12 +9,14 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+from nodegate.base.chains import of_all_chains
 from nodegate.kinds.differences import ESSENTIAL, Comparison, Differences, Level
 from nodegate.kinds.fields import optional_quantity
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Item
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.known_calls import BLOCK_BY_NUMBER
 
 LIMIT_STEPS = (10, 64)
 """An `eth_getLogs` result is suspected of truncation if its number of logs is a multiple of one of these. Nodes that
@@ -24,16 +26,11 @@ EXTRA_LOGS = 5
 """The number of extra logs to aim for at each end of a widened block range. To test whether a node has silently
 truncated its logs, the cache asks a second node for a slightly wider range, which should return more."""
 
-BLOCK_METHODS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash", "iota_getCheckpoint"})
-"""The methods that return a block's header together with its body, so that the two can be checked against each
-other."""
-
 _EXECUTES = re.compile(r"trace|_call|estimate|simulate|accesslist|proof", re.IGNORECASE)
 
 _EMPTY_TRIE = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
 
-_DOCUMENT_HEADERS = ("content-type", "eth-")
-"""Name prefixes of the response headers that are stored with a REST body."""
+_LIST = re.compile(rb'"data"\s*:\s*\[\s*(\S)')
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,11 +51,29 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, params=[criteria])
 
 
+def block_query(height: int, *, is_full: bool) -> Query:
+    return Query(method=BLOCK_BY_NUMBER, params=[hex(height), is_full])
+
+
+def parse(value: bytes | None) -> Any:
+    """Parse a result's JSON. Return None if the result is missing or malformed."""
+    try:
+        return msgspec.json.decode(value or b"null")
+    except (ValueError, RecursionError):
+        return None
+
+
+def is_empty_list(body: bytes) -> bool:
+    """Whether a successful REST response lists nothing, in JSON or in a binary format."""
+    start = _LIST.search(body)
+    return not body or (start is not None and start[1] == b"]")
+
+
 def pack_document(headers: Mapping[str, str], body: Buffer) -> bytes:
-    """A REST response as one value: a line with its headers, and its body."""
-    kept = {
-        name.lower(): text for name, text in headers.items() if name.lower().startswith(_DOCUMENT_HEADERS)
-    }
+    """A REST response as one value: a line with its headers, and its body. Besides the type, only the headers that
+    begin with a chain's `stored_headers` are kept."""
+    prefixes = ("content-type", *of_all_chains("stored_headers"))
+    kept = {name.lower(): text for name, text in headers.items() if name.lower().startswith(prefixes)}
     return msgspec.json.encode(kept) + b"\n" + body
 
 
@@ -141,6 +156,12 @@ def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:
 
 
 # The following code checks that a block's transactions are consistent with its header.
+
+
+def block_methods() -> tuple[str, ...]:
+    """The methods that return a block's header together with its body, so that the two can be checked against each
+    other."""
+    return of_all_chains("block_methods")
 
 
 class _Block(msgspec.Struct, rename="camel"):

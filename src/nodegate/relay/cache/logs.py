@@ -17,8 +17,7 @@ from msgspec import Raw
 from nodegate.relay.block_ids import parse_block
 from nodegate.relay.cache.calls import CacheableCall, Item, canonical, key_of
 from nodegate.relay.jsonrpc import Buffer
-
-METHOD = "eth_getLogs"
+from nodegate.relay.known_calls import LOGS
 
 SEGMENT_BLOCKS = 500
 """The most blocks whose logs are stored in one cache entry. Longer ranges are split at multiples of this number. That
@@ -68,7 +67,7 @@ class Step(NamedTuple):
 
 def parse_query(call: CacheableCall) -> LogQuery | None:
     """Parse an `eth_getLogs` call. Return None unless it has a range of finalized blocks and a standard filter."""
-    if call.method != METHOD or not isinstance(call.block, int):
+    if call.method != LOGS or not isinstance(call.block, int):
         return None
     if not isinstance(call.params, list) or len(call.params) != 1:
         return None
@@ -86,7 +85,7 @@ def parse_query(call: CacheableCall) -> LogQuery | None:
     # A trailing `null` topic stays in the cache key, because it changes the result: `[A, null]` only matches logs with
     # at least two topics, unlike `[A]`.
     parts = (_alternatives(each) for each in (criteria.get("address"), *topics))
-    return LogQuery(series=key_of(METHOD, *parts), span=Span(first, call.block))
+    return LogQuery(series=key_of(LOGS, *parts), span=Span(first, call.block))
 
 
 def _alternatives(value: Any) -> str:

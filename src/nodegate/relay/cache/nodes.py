@@ -12,10 +12,9 @@ from pathlib import Path
 from msgspec import Raw
 
 from nodegate import __version__
-from nodegate.chains.beacon.blobs import is_empty_list
 from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
-from nodegate.relay.cache.evidence import Query, pack_document
+from nodegate.relay.cache.evidence import Query, is_empty_list, pack_document
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import encode_call, result_of, unparsed_result
@@ -47,7 +46,7 @@ class Nodes:
         spare_bytes: int = SPARE_BYTES,
     ) -> bytes | None:
         """Fetch a query's result from one node, in the form in which it is cached. Return None for an error, `null`
-        or an empty REST list, which beacon nodes also return for blobs that they have pruned.
+        or an empty REST list, which nodes also return for data that they have pruned.
 
         `expected` is the result that is being verified, if any. A response larger than three times its size plus
         `spare_bytes` counts as an error. A response with exactly that result is accepted without being parsed."""

@@ -13,11 +13,11 @@ from nodegate.relay.cache import evidence, reports
 from nodegate.relay.cache.calls import is_empty
 from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.cache.evidence import Query
-from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.known_calls import LOGS
 from nodegate.relay.tasks import BackgroundTasks
 
 log = logging.getLogger("nodegate.cache")

@@ -12,10 +12,9 @@ import msgspec
 from nodegate.kinds.differences import Differences, differences_of
 from nodegate.model import BlockRef
 from nodegate.relay.cache.calls import MethodRules
-from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.reports import Verdict
-from nodegate.relay.cache.roots import RECEIPTS
+from nodegate.relay.known_calls import LOGS, RECEIPTS
 
 MAX_AGE = 15.0
 """The age in seconds at which the cache's state file expires. The daemon renews the file at each reconciliation. Once

@@ -21,6 +21,7 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes
 from nodegate.relay.cache.store import Entry, PoolCache
 from nodegate.relay.jsonrpc import encode_batch, join_batch, parse_responses, result_response
+from nodegate.relay.known_calls import LOGS
 
 REQUESTS_PER_NODE = 8
 """The most concurrent requests that one node gets for confirming results before they are cached."""
@@ -80,7 +81,7 @@ class Witnesses:
         random.shuffle(ordered)
         forgotten = time.monotonic() - FAILURE_COOLDOWN
         ordered.sort(key=lambda node: max(forgotten, self._failed_at.get((node, method), forgotten)))
-        count = 1 if method == logs.METHOD else MAX_WITNESSES
+        count = 1 if method == LOGS else MAX_WITNESSES
         return ordered[:count]
 
     def usual_seconds(self, method: str) -> float:

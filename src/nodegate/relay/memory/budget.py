@@ -215,3 +215,27 @@ class Reservation:
     def release(self, size: int | None = None) -> None:
         """Return `size` bytes to the budget, or all of them."""
         self.budget._resize(self, 0 if size is None else max(0, self.size - size))
+
+
+class Charge:
+    """A memory reservation that holds the same number of bytes in several budgets at once."""
+
+    __slots__ = ("_reservations", "size")
+
+    def __init__(self, *reservations: Reservation) -> None:
+        self._reservations = reservations
+        self.size = 0
+
+    def try_resize(self, size: int) -> bool:
+        """Hold `size` bytes from now on, if every budget has them. Shrinking always succeeds."""
+        if all(each.try_resize(size) for each in self._reservations):
+            self.size = size
+            return True
+        for each in self._reservations:
+            each.try_resize(self.size)
+        return False
+
+    def close(self) -> None:
+        """Release the memory, and detach from the budgets, so that later resizes reserve nothing."""
+        self.try_resize(0)
+        self._reservations = ()

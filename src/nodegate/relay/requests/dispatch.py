@@ -31,16 +31,14 @@ from nodegate.relay.requests.calls.block_tags import FinalityTags
 from nodegate.relay.requests.calls.range_splitting import BlockRanges
 from nodegate.relay.requests.calls.url_calls import handle_url_call
 from nodegate.relay.requests.fan_out.broadcasts import Broadcasts
-from nodegate.relay.requests.fan_out.iri_transactions import handle_get_trytes
 from nodegate.relay.requests.fan_out.quorum import handle_quorum_read
 from nodegate.relay.requests.fan_out.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.lane import RelayRefusal
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.sending.validation import Validator, attached_decision
-from nodegate.relay.requests.validators.handler import ValidatorRequests
-from nodegate.relay.requests.validators.lane import RelayRefusal
 
 Handler = Callable[[Sender, ParsedRequest], Awaitable[None]]
 
@@ -62,7 +60,7 @@ body and its parsed form."""
 class Dispatcher:
     """Passes each request to the handler that the guard has chosen for it, such as batch splitting or a quorum read.
 
-    `gateway` is the HTTP client with which the handlers send their calls through HAProxy."""
+    `gateway` is the HTTP client with which the handlers send their calls through HAProxy. The chains add to `handlers`."""
 
     def __init__(self, paths: Paths, gateway: Client, budget: MemoryBudget) -> None:
         self._budget = budget
@@ -77,31 +75,28 @@ class Dispatcher:
         self.confirm_backlog = self._finalized.confirm_backlog
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
         members = self.guards.members
-        self._lanes = Lanes(paths.reads_socket)
+        self.lanes = Lanes(paths.reads_socket)
         self._broadcasts = Broadcasts(paths.reads_socket, members)
-        self._rest_broadcasts = RestBroadcasts(self._lanes)
-        self._validators = ValidatorRequests(paths.directory.parent, self._lanes)
-        self._handlers: dict[Route, Handler] = {
+        self._rest_broadcasts = RestBroadcasts(self.lanes)
+        self.handlers: dict[Route, Handler] = {
             Route.NODE: _forward,
             Route.BATCH: batches.handle,
             Route.LARGE_BATCH: LargeBatches(self._validator, batches).handle,
             Route.FINALIZED: self._finalized.handle,
             Route.BLOCK_RANGE: ranges.handle,
             Route.FINALITY: finality.handle,
-            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, self._lanes, members),
+            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, self.lanes, members),
             Route.BROADCAST: self._broadcasts.handle,
             Route.NOTIFICATION: _notify,
-            Route.IRI_TRANSACTIONS: partial(handle_get_trytes, self._lanes, members),
             Route.URL_CALL: partial(handle_url_call, self._validator),
-            Route.REST_BROADCAST: partial(_at_chosen_nodes, self._rest_broadcasts.handle),
-            Route.VALIDATOR: partial(_at_chosen_nodes, self._validators.handle),
+            Route.REST_BROADCAST: partial(at_chosen_nodes, self._rest_broadcasts.handle),
         }
 
     async def close(self) -> None:
         self._finality.close()
-        for handler in (self._broadcasts, self._rest_broadcasts, self._finalized, self._validators):
+        for handler in (self._broadcasts, self._rest_broadcasts, self._finalized):
             await handler.close()
-        self._lanes.close()
+        self.lanes.close()
 
     async def handle(self, request: Request) -> None:
         """Serve one request that HAProxy has passed to the relay. HAProxy has already checked its
@@ -117,7 +112,7 @@ class Dispatcher:
             request.before_write = bill.commit
             if SIZED in request.headers:
                 request = SizedRequest(request, self._directory, self._spool_budget.reserve(client), files)
-            sender = Sender(self._gateway, request, reservation, self.guards, bill, self._lanes)
+            sender = Sender(self._gateway, request, reservation, self.guards, bill, self.lanes)
             try:
                 return await self._dispatch(sender)
             except OverBudget:
@@ -155,7 +150,7 @@ class Dispatcher:
             if len(body) > _SMALL_BODY_BYTES:
                 await sender.reservation.grow(parsed_size(body))
             calls = parse_batch(body) if decision.is_batch else [parse_call(body)]
-        return await self._handlers[decision.route](sender, ParsedRequest(decision, body, calls))
+        return await self.handlers[decision.route](sender, ParsedRequest(decision, body, calls))
 
     async def _refuse(self, sender: Sender, rule: str) -> None:
         """Have HAProxy refuse a request whose body could not be read completely. `rule` names the reason, and selects
@@ -218,7 +213,7 @@ async def _notify(sender: Sender, request: ParsedRequest) -> None:
         await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
 
 
-async def _at_chosen_nodes(handle: RestHandler, sender: Sender, request: ParsedRequest) -> None:
+async def at_chosen_nodes(handle: RestHandler, sender: Sender, request: ParsedRequest) -> None:
     """Run a handler that chooses its own nodes, and relay its response.
 
     If the handler returns None, the request is load balanced like any other."""

@@ -30,10 +30,10 @@ from nodegate.relay.requests.messages.bodies import inflated
 from nodegate.relay.requests.results.gaps import Query
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
+from nodegate.relay.routing.index_states import NodeIndex
 from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
 from nodegate.relay.routing.probes import block_requests, evidence_in, form_headers
 from nodegate.relay.routing.record import Node, Record, parse_record
-from nodegate.relay.subscriptions.log_index import NodeIndex
 
 LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
 """Backoff schedule of a waiting request: the seconds to sleep before each poll of the nodes. The last delay repeats."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
+from nodegate.base.chains import parts
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
@@ -37,6 +38,27 @@ from nodegate.relay.routing.steps import Step
 
 TRANSACTION_TIMEOUT = 10.0
 
+Policy = Callable[[RoutingContext], Awaitable[Instruction | None]]
+"""Returns what HAProxy is to do, or None to accept the response. Raises Unavailable."""
+
+
+class RoutingPart:
+    """A chain's own policies: a subclass `Part` in the module `routing` of the chain's folder."""
+
+    @staticmethod
+    def policy_for(ctx: RoutingContext) -> Policy | None:
+        """Take a decision over from the usual policy for its cause."""
+        return None
+
+    @staticmethod
+    def ignores_lag(ctx: RoutingContext) -> bool:
+        """True if the response is valid although its node may lack the client's floor."""
+        return False
+
+
+def routing_parts() -> tuple[type[RoutingPart], ...]:
+    return parts("routing")
+
 
 async def decide(ctx: RoutingContext) -> Instruction:
     """Decide what HAProxy is to do with a request or response that it has asked the relay about. Raises OSError if
@@ -44,7 +66,8 @@ async def decide(ctx: RoutingContext) -> Instruction:
     _note_refused_connection(ctx)
     if ctx.referral.cause is Cause.DECLINED and not preference.recognise_refusal(ctx):
         return Instruction()
-    policy = _POLICIES[ctx.referral.cause]
+    claims = (part.policy_for(ctx) for part in routing_parts())
+    policy = next(filter(None, claims), _POLICIES[ctx.referral.cause])
     try:
         history.require_state_index(ctx)
         instruction = await preference.direct(ctx) or await policy(ctx) or await preference.fall_back(ctx)
@@ -79,8 +102,6 @@ async def _find_own_node(ctx: RoutingContext) -> Instruction:
 
 async def _after_fault(ctx: RoutingContext) -> Instruction | None:
     fault = RetryReason(ctx.referral.fault)
-    if ctx.rules.blobs_segment is not None and fault in {RetryReason.ELSEWHERE, RetryReason.PRUNED}:
-        return await keepers.find_blobs(ctx, fault)
     if keepers.may_lack_state(ctx):
         return await keepers.find_state(ctx)
     if node := faults.node_after(ctx, fault):
@@ -160,7 +181,7 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
         return Instruction(action=Action.RECHECK)
     if ctx.is_write:
         return await _after_rejected_write(ctx)
-    if keepers.ignores_lag(ctx):
+    if any(part.ignores_lag(ctx) for part in routing_parts()):
         return Instruction()
     if not faults.may_retry(ctx, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(ctx))
@@ -225,7 +246,7 @@ async def _after_resent_transaction(ctx: RoutingContext) -> Instruction | None:
     return Instruction(action=Action.CONFIRM) if is_found else None
 
 
-_POLICIES: dict[Cause, Callable[[RoutingContext], Awaitable[Instruction | None]]] = {
+_POLICIES: dict[Cause, Policy] = {
     Cause.UNDECIDED: _select,
     Cause.OWN_NODE: _find_own_node,
     Cause.FAULT: _after_fault,

@@ -27,9 +27,8 @@ from nodegate.relay.requests.sending.job import Job
 from nodegate.relay.requests.sending.own_reads import exchange, read_record
 from nodegate.relay.requests.sending.pipeline import run_job
 from nodegate.relay.requests.sending.sender import parse_heights
+from nodegate.relay.routing.index_states import IndexState, NodeIndex
 from nodegate.relay.routing.ports import NodeRequest, Response
-from nodegate.relay.subscriptions.block_logs import IndexState
-from nodegate.relay.subscriptions.log_index import NodeIndex
 
 LOG_CHECK_TIMEOUT = 10.0
 

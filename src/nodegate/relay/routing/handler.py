@@ -9,7 +9,7 @@ from nodegate.haproxy.contract.referrals import Referral
 from nodegate.relay.http.server import Request
 from nodegate.relay.requests.sending.own_reads import read_whole
 from nodegate.relay.routing.context import Recent, RoutingContext
-from nodegate.relay.routing.decide import decide
+from nodegate.relay.routing.decide import decide, routing_parts
 from nodegate.relay.routing.gateway import HaproxyGateway
 
 MAX_BYTES = 16 * 2**20
@@ -25,6 +25,7 @@ class Referrals:
         self._gateway = gateway
         self._recent = Recent()
         self._used_bytes = 0
+        routing_parts()  # loads their code now, because an upgrade may replace the files later
 
     def close(self) -> None:
         self._gateway.close()

@@ -36,7 +36,7 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
-from nodegate.relay.routing import faults, floors, heads, iri_transactions, lookups, sent, steps
+from nodegate.relay.routing import faults, floors, heads, lookups, sent, steps
 from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
@@ -67,8 +67,6 @@ def require_state_index(ctx: RoutingContext) -> None:
 async def review(ctx: RoutingContext) -> Instruction | None:
     """Decide what to do with a response that may lack old data; return None to accept it. Raises Unavailable."""
     referral = ctx.referral
-    if ctx.text.startswith(b'{"trytes"'):
-        return None if referral.referred else await iri_transactions.complete(ctx)
     gaps = _gaps(ctx, referral.server, referral.status, ctx.text, is_whole=referral.is_whole)
     # For a method that executes a transaction, an incomplete response is handed to the relay's retry loop, which can
     # resend the transaction and fetch the result's missing fields with further calls.

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nodegate.chains.evm.lookups import block_of
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import ANY_BLOCK, BatchCall
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.model.call_stats import RetryReason
+from nodegate.relay.known_calls import block_of
 from nodegate.relay.routing import lookups, steps
 from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.steps import Step

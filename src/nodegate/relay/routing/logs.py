@@ -24,8 +24,7 @@ from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing import faults, floors
 from nodegate.relay.routing.blocks import lane_nodes
 from nodegate.relay.routing.context import MAX_REMEMBERED, MAX_WAIT, LogCheck, RoutingContext, Unavailable
-from nodegate.relay.subscriptions.block_logs import IndexState
-from nodegate.relay.subscriptions.log_index import NodeIndex
+from nodegate.relay.routing.index_states import IndexState, NodeIndex
 
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
 

@@ -6,12 +6,12 @@ down, the client gets an error."""
 
 from __future__ import annotations
 
-from nodegate.chains.evm.lookups import TRANSACTION_LOOKUPS, block_of, is_miss
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.model.call_stats import CallOutcome, RetryReason
 from nodegate.model.lanes import HEAVY_LANE
+from nodegate.relay.known_calls import TRANSACTION_LOOKUPS, block_of, is_miss
 from nodegate.relay.requests.results.gaps import NO_HISTORY
 from nodegate.relay.routing import history, lookups, steps
 from nodegate.relay.routing.context import MAX_WAIT, RoutingContext

@@ -14,7 +14,7 @@ from nodegate.model.node_errors import Classification
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job
-from nodegate.relay.subscriptions.log_index import NodeIndex
+from nodegate.relay.routing.index_states import NodeIndex
 
 
 class NodeRequest(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from nodegate.haproxy.contract.referrals import Referral
 from nodegate.kinds.protobuf import GRPC_HEADERS, framed
 from nodegate.relay.jsonrpc import encode_call, to_bytes
+from nodegate.relay.known_calls import COMMAND_HEADERS
 from nodegate.relay.routing.ports import NodeRequest, Response
 
 _HEADER_PREFIX = "@"
@@ -14,7 +15,7 @@ name is a JSON field. It must match `guard/chain/shown_block.zig`."""
 
 def form_headers(referral: Referral) -> tuple[tuple[str, str], ...]:
     """The headers that the pool's nodes need in any call."""
-    version = (("x-iota-api-version", "1"),) if referral.form == "command" else ()
+    version = COMMAND_HEADERS if referral.form == "command" else ()
     return (("content-type", "application/json"), ("accept", "application/json"), *version)
 
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
@@ -18,6 +19,7 @@ from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
+from nodegate.relay.known_calls import FILTER_POLL
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse, failure
 from nodegate.relay.requests.messages.responses import BrokenResponse, Responses, ids_in
@@ -26,7 +28,6 @@ from nodegate.relay.requests.sending.executor import Executor
 from nodegate.relay.requests.sending.job import Job
 from nodegate.relay.requests.sending.pipeline import run_job
 from nodegate.relay.subscriptions.channel import MAX_BURST_BYTES, NO_MEMORY, Channel
-from nodegate.relay.subscriptions.feed import Subscription
 
 MAX_CALLS_IN_FLIGHT = 100
 """The most concurrent calls of one WebSocket. Further calls wait in the client's socket."""
@@ -55,10 +56,15 @@ IDLE_GRACE = 5.0
 EXHAUSTED = "the quota of this API key is exhausted"
 
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
-"""Matches CometBFT's calls to subscribe and unsubscribe. The relay completes such a call before it starts the
-WebSocket's next one, because CometBFT's clients send them back to back and rely on their order."""
+"""Matches the calls to subscribe to a query, and to unsubscribe. The relay completes such a call before it starts the
+WebSocket's next one, because clients send them back to back and rely on their order."""
 
-_POLL = b"eth_getFilterChanges"
+
+class Subscribed(NamedTuple):
+    """An open subscription: the `method` to which its notifications are billed, and its `topic` in statistics."""
+
+    method: str
+    topic: str = "events"
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -82,19 +88,15 @@ class Connection:
     guard: Callable[[], Guard | None]
     policy_version: str = ""
     """The version of the policy that admitted the connection."""
-    subscriptions: dict[str, Subscription] = field(default_factory=dict)
-    """The connection's EVM subscriptions, by id."""
+    subscriptions: dict[str, Subscribed] = field(default_factory=dict)
+    """The open subscriptions, by the key with which `notify` is called."""
     queries: set[str] = field(default_factory=set)
-    """The CometBFT event queries to which the connection has subscribed."""
-    declared: dict[str, str] = field(default_factory=dict)
-    """The name of the subscribe method for each open GraphQL subscription, and for each subscription that a custom node
-    kind defines. For GraphQL, the key is the subscription's id. Otherwise it is the JSON response that gave the client
-    that id."""
+    """The open subscriptions that have no id, by their query."""
     held: dict[str, list[bytes]] = field(default_factory=dict)
     """The notifications that wait until the client has the response to its subscribe call. Each key is a string that
     will occur in that response, such as the subscription id."""
-    has_receipts: bool = False
-    """Whether the connection has subscribed to receipts, which can be megabytes for one block."""
+    has_bursts: bool = False
+    """Whether the connection has subscribed to something that can be megabytes for one block."""
     dropped: bool = False
     _drop_when_idle: Callable[[], None] | None = None
     api_key: str = ""
@@ -129,18 +131,14 @@ class Connection:
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
         elif self.api_key and not self._count_notification(subscription):
             self.drop(EXHAUSTED)
-        elif self.queries or self.declared or self.has_receipts:
+        elif self.has_bursts:
             self._channel.notify(frame, MAX_BURST_BYTES)
         else:
             self._channel.notify(frame)
 
     def _count_notification(self, subscription: str) -> bool:
-        method = (
-            "eth_subscribe"
-            if subscription in self.subscriptions
-            else self.declared.get(subscription, "subscribe")
-        )
-        return count_notification(self.api_key, self.pool, method)
+        subscribed = self.subscriptions.get(subscription)
+        return count_notification(self.api_key, self.pool, subscribed.method if subscribed else "subscribe")
 
     def release_held(self, subscription: str) -> None:
         """Send the notifications that have waited for the response to a subscribe call, now that the client has it.
@@ -207,7 +205,7 @@ class Connection:
                         if message.type is WSMsgType.PING:
                             await self.socket.pong(message.data)
             except TimeoutError:
-                if self.subscriptions or self.queries or self.declared:
+                if self.subscriptions or self.queries:
                     continue
                 await self.socket.close(code=WSCloseCode.GOING_AWAY, message=b"idle for ten minutes")
                 return None
@@ -236,7 +234,7 @@ class Connection:
             return
         task = asyncio.create_task(self._call(gateway, body, ids, reservation))
         self._calls[task] = reservation.size
-        if _POLL in body:
+        if FILTER_POLL in body:
             self._polls.add(task)
         task.add_done_callback(self._end_call)
         task.add_done_callback(lambda _: reservation.release())

@@ -24,8 +24,8 @@ from msgspec import Raw
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.guards import Declaration
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, CallFailed, RawJson, result_response, text_frame
-from nodegate.relay.subscriptions.connection import Connection
-from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.memory.budget import Charge
+from nodegate.relay.subscriptions.connection import Connection, Subscribed
 from nodegate.relay.subscriptions.handover import Cause, Handover, SocketLink
 from nodegate.relay.subscriptions.relayed import (
     INTERRUPTED,
@@ -266,7 +266,7 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         """Remove a subscription from the relay's records. Return the id that the node behind `link` has assigned to it,
         or None if that node does not have it."""
         del self._subscriptions[subscription.name]
-        self._connection.declared.pop(subscription.confirmation, None)
+        self._connection.subscriptions.pop(subscription.confirmation, None)
         self.splice.forget(subscription)
         self._recount()
         name = next((name for name, each in link.subscriptions.items() if each is subscription), None)
@@ -309,7 +309,8 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
         confirmation = result_response(pending.call_id, bytes(result)).decode()
         subscription = _Subscription(name, pending.request, declaration, confirmation)
         self._subscriptions[name] = link.subscriptions[at_node] = subscription
-        self._connection.declared[confirmation] = pending.request.method
+        self._connection.subscriptions[confirmation] = Subscribed(pending.request.method)
+        self._connection.has_bursts = True
         self._connection.held.setdefault(confirmation, [])
         return result
 
@@ -353,12 +354,10 @@ def _renamed(notification: bytes, name: _Id) -> bytes:
 class DeclaredSubscriptions:
     """Passes subscriptions through to nodes, for the subscribe methods that a kind file declares.
 
-    - `reads_socket`: HAProxy's socket for the relay's own calls to nodes.
-    - `new_charge`: returns an empty memory reservation for a client."""
+    - `reads_socket`: HAProxy's socket for the relay's own calls to nodes."""
 
-    def __init__(self, reads_socket: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
+    def __init__(self, reads_socket: Path, limits: Limits) -> None:
         self._reads_socket = reads_socket
-        self._new_charge = new_charge
         self._limits = limits
         self._upstreams: dict[Connection, tuple[_Upstream, asyncio.Task[None]]] = {}
         self._tasks = BackgroundTasks()
@@ -396,7 +395,7 @@ class DeclaredSubscriptions:
         await self._tasks.close()
 
     def _open(self, connection: Connection) -> tuple[_Upstream, asyncio.Task[None]]:
-        charge = self._new_charge(connection.client_id)
+        charge = self._limits.new_charge(connection.client_id)
         nodes = Sources(connection.pool, self._reads_socket)
         upstream = _Upstream(connection, charge, self._limits, nodes, partial(self._remove, connection))
         task = self._tasks.start(upstream.run())

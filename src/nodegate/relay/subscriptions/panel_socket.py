@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Set
 from contextlib import suppress
+from hashlib import blake2b
 from typing import Any, Self
 
 import aiohttp
 from aiohttp import ClientWebSocketResponse, WSMessage, WSMsgType
+from cachetools import FIFOCache
 
 from nodegate.kinds.differences import compact
 from nodegate.model.trust import Trust
-from nodegate.relay.subscriptions.confirmation import Tally
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_LOST = 1
@@ -29,6 +31,35 @@ MAX_SUBSCRIPTIONS = 16
 node from filling memory with invented ids."""
 
 _CLOSED = WSMessage(WSMsgType.CLOSED, None, None)
+
+MAX_REMEMBERED = 4096
+"""The most notifications that are remembered per node, to be matched with those of other nodes."""
+
+
+class Tally:
+    """Counts which nodes have sent each notification, so that it is published only once enough owners agree.
+
+    Each node has its own bounded history, so that a flood from one node evicts no other node's notifications."""
+
+    def __init__(self, trust: Trust) -> None:
+        self._trust = trust
+        self._sent: defaultdict[str, FIFOCache[bytes, int]] = defaultdict(lambda: FIFOCache(MAX_REMEMBERED))
+        self._published: FIFOCache[bytes, int] = FIFOCache(MAX_REMEMBERED)
+
+    def confirms(self, node: str, notification: str) -> bool:
+        """Record a third party's notification. Return True if it should be published now, because other owners' nodes
+        have sent it too.
+
+        Occurrences are counted, so a notification that the nodes all send twice, as after a reorg, is published
+        twice."""
+        digest = blake2b(notification.encode(), digest_size=16).digest()
+        self._sent[node][digest] = self._sent[node].get(digest, 0) + 1
+        published = self._published.get(digest, 0)
+        ahead = [name for name, sent in self._sent.items() if sent.get(digest, 0) > published]
+        if not self._trust.confirms(ahead):
+            return False
+        self._published[digest] = published + 1
+        return True
 
 
 class PanelSocket:

@@ -1,5 +1,5 @@
-"""Shared code for the subscriptions that a node serves itself: CometBFT's (`queries`), GraphQL's, and those of kind
-files (`declared`).
+"""Shared code for the subscriptions that a node serves itself: those of kind files (`declared`), and of some
+chains.
 
 They move to another node when theirs leaves service (`handover`). If notifications may have been missed and cannot be
 fetched, the subscribers' connections are closed.
@@ -18,12 +18,16 @@ from aiohttp import WSCloseCode
 
 from nodegate.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
-from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.memory.budget import Charge, MemoryBudget, Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.handover import Spares
 from nodegate.relay.subscriptions.sources import Socket, Sources
+
+BUDGET_FRACTION = 0.4
+"""The share of the memory budget that all subscriptions and filters may use. They are long-lived, and must leave some
+memory for calls."""
 
 MAX_SOCKETS = 500
 """The most WebSockets to nodes for these subscriptions, in all pools together. Each takes one of the
@@ -40,7 +44,7 @@ SOCKET_BYTES = 32_768
 """Bytes of the memory budget reserved for each WebSocket to a node, not counting its latest notification."""
 
 SUBSCRIBE_TIMEOUT = 4.0
-"""Seconds for one node to accept a WebSocket, or to confirm a CometBFT subscription."""
+"""Seconds for one node to accept a WebSocket, or to confirm a subscription."""
 
 INTERRUPTED = "events may have been missed: reconnect, and search for them"
 
@@ -48,15 +52,20 @@ NO_NODE = error_object(INTERNAL_ERROR, "no node of this pool accepts subscriptio
 
 
 class Limits:
-    """Counts and limits the WebSockets to nodes, and each client's subscriptions."""
+    """Counts and limits the WebSockets to nodes, each client's subscriptions, and their memory."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
         self.sockets = 0
         self.spares = Spares()
         self._by_client: Counter[str] = Counter()
         self._own_sockets: Counter[str] = Counter()
         """For each client, the number of WebSockets to nodes that are dedicated to one of its connections. They are
         counted separately from subscriptions, because they stay open after their subscriptions have ended."""
+
+    def new_charge(self, client_id: str) -> Charge:
+        """An empty memory reservation for one of a client's subscriptions."""
+        return Charge(*(budget.reserve(client_id) for budget in self._budgets))
 
     def check(self, connection: Connection, max_subscriptions: int, *, needs_socket: bool) -> None:
         """Raises CallFailed unless the connection may have another subscription."""

@@ -7,19 +7,19 @@ While none serves, it selects a *panel*: one node each of several owners, whose 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
-from typing import Any
+from typing import Any, NamedTuple
 
 from aiohttp import ClientWebSocketResponse
 
 from nodegate.base.process.offload import offload
 from nodegate.errors import Unavailable
-from nodegate.kinds.fields import optional_quantity
+from nodegate.kinds.differences import compact
 from nodegate.model.trust import Trust
 from nodegate.relay.jsonrpc import encode_call, json_field, json_object, result_response
 from nodegate.relay.reads import MAX_MESSAGE_BYTES, NodeClient, Response
-from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect
 from nodegate.relay.subscriptions.panel_socket import PanelSocket
 
 PANEL_OWNERS = 5
@@ -37,7 +37,24 @@ is parsed only once another owner's response of at least half its size makes it 
 
 Socket = ClientWebSocketResponse | PanelSocket
 
-_BY_NUMBER = "eth_getBlockByNumber"
+
+class Ballot(NamedTuple):
+    """One node's result, in the two forms in which it is compared with other nodes' results."""
+
+    whole: str
+    """The complete result, as canonical JSON."""
+    standard: str
+    """The result as canonical JSON, with only the fields that all node software returns alike."""
+
+
+def elect(trust: Trust, ballots: Mapping[str, Ballot]) -> str | None:
+    """Return the JSON of the result that wins the nodes' vote under the pool's trust rules, or None.
+
+    The vote compares only the fields that all node software returns alike. Other fields are included in the result only
+    if the nodes agree on them too."""
+    standard = trust.elect({node: each.standard for node, each in ballots.items()})
+    whole = trust.elect({node: each.whole for node, each in ballots.items() if each.standard == standard})
+    return whole or standard
 
 
 class Sources(NodeClient):
@@ -150,14 +167,14 @@ class Sources(NodeClient):
     async def call(self, method: str, params: list[Any], turn: int) -> tuple[int, Any]:
         if not self.needs_panel:
             return await super().call(method, params, turn)
-        if method == _BY_NUMBER and params[0] == "latest":
-            result = await self._head(turn)
-        else:
-            result = await self._vote(encode_call(method, params), turn, HEADER_TIMEOUT)
+        result = await self._agreed(method, params, turn)
         if result is None:
             raise Unavailable(f"too few owners of pool {self.pool} agree on {method}")
         self.node = ""
         return turn, json_object(result.encode())
+
+    async def _agreed(self, method: str, params: list[Any], turn: int) -> str | None:
+        return await self._vote(encode_call(method, params), turn, HEADER_TIMEOUT)
 
     async def survey(
         self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
@@ -202,31 +219,11 @@ class Sources(NodeClient):
                     return result
         return None
 
-    async def _head(self, turn: int) -> str | None:
-        """Ask several third parties for their heads, and return the highest block that other owners confirm, as JSON,
-        or None.
-
-        This waits for all responses, up to a timeout. If it took the first head on which enough owners agree, a
-        malicious node could hold subscribers back by echoing a lagging node's head."""
-        by_height: dict[int, dict[str, Ballot]] = {}
-        async for node, ballot in self._ballots(
-            encode_call(_BY_NUMBER, ["latest", False]), turn, HEADER_TIMEOUT
-        ):
-            if (height := optional_quantity(json_field(ballot.standard.encode(), "number"))) is not None:
-                by_height.setdefault(height, {})[node] = ballot
-        for height in sorted(by_height, reverse=True):
-            body = encode_call(_BY_NUMBER, [hex(height), False])
-            if result := elect(self.trust(), by_height[height]) or await self._vote(
-                body, turn, HEADER_TIMEOUT
-            ):
-                return result
-        return None
-
     async def _ballots(
         self, body: bytes, turn: int, timeout: float
     ) -> AsyncGenerator[tuple[str, Ballot], None]:
         """Send a call to several owners' nodes, and yield (node id, result) as the responses arrive."""
-        is_list = json_field(body, "method") == "eth_getLogs"
+        method = json_field(body, "method")
         servers = self.servers_for(turn)
         nodes = {asyncio.create_task(self.send(body, server)): node for node, server in servers.items()}
         tasks = set(nodes)
@@ -247,8 +244,21 @@ class Sources(NodeClient):
                     node for node, each in unparsed.items() if len(each) <= limit or len(servers) == 1
                 ]:
                     response = unparsed.pop(node)
-                    if ballot := await offload(len(response), ballot_of, response, is_list=is_list):
+                    if ballot := await offload(len(response), self.ballot_of, method, response):
                         yield node, ballot
         finally:
             for task in tasks:
                 task.cancel()
+
+    @classmethod
+    def ballot_of(cls, method: str, response: bytes) -> Ballot | None:
+        """Convert a node's response for comparison with other nodes'. Return None if it has no result."""
+        try:
+            document = json.loads(response)
+            return cls._ballot(method, document["result"]) if document.get("error") is None else None
+        except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
+            return None
+
+    @staticmethod
+    def _ballot(method: str, result: Any) -> Ballot | None:
+        return None if result is None else Ballot(compact(result), compact(result))

@@ -95,7 +95,7 @@ def neighbours_card(frame: Frame, node: Node) -> None:
     if own.has_neighbour_api(node):
         with card("Neighbours"):
             _Neighbours(frame, node)
-    elif own.is_own(node) and node.kind == "rebased":
+    elif own.has_peer_metrics(node):
         with card("Peers"):
             _rebased_peers(frame, node.id)
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from nodegate.chains.evm import checks as evm
+from nodegate.chains.evm.blooms import bloom_of, entries_of
 from nodegate.health.consensus.doubts import FINALITY_GRACE
 from nodegate.lab.evm.node import logs_of
 from nodegate.model import Check, Evidence, Instant, Reading, Seconds
-from nodegate.model.blooms import bloom_of, entries_of
 from support.daemon.consensus import Pool
 from support.daemon.volunteers import with_owners
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from nodegate.chains.evm.blooms import bloom_of, entries_of
 from nodegate.chains.evm.data_checks import samples
 from nodegate.health.consensus import votes
 from nodegate.health.consensus.disputes import Disputes, Progress
 from nodegate.model import BlockRef, BlockReport, BlockSample, Check, Mismatch
-from nodegate.model.blooms import bloom_of, entries_of
 from nodegate.model.trust import Trust
 from support.daemon.consensus import Pool
 from support.daemon.volunteers import nodes_of, with_owners

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from nodegate.errors import Malformed
-from nodegate.host.doctor.exposure import EVM_METHODS, exposed, next_requests
+from nodegate.host.doctor.exposure import exposed, listed_calls, next_requests
 from nodegate.model import Answer, Seconds
 
 INFO = {"appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 5, "latestSolidSubtangleMilestoneIndex": 5, "neighbors": 3,
@@ -42,7 +42,7 @@ def test_namespaces_that_an_evm_node_exposes_are_listed() -> None:
     opened = {"jsonrpc": "2.0", "id": 1, "result": {}}
     wrong = {"jsonrpc": "2.0", "id": 1, "error": {"code": -32602, "message": "too many arguments"}}
     forbidden = answer(403, {"error": "forbidden"})
-    assert len(next_requests("evm", ())) == len(EVM_METHODS)
+    assert len(next_requests("evm", ())) == len(listed_calls("evm"))
     answers = [
         answer(200, opened),
         answer(200, closed),
@@ -59,7 +59,7 @@ def test_namespaces_that_an_evm_node_exposes_are_listed() -> None:
 def test_another_service_on_the_port_is_an_error_and_does_not_count_as_closed(kind: str) -> None:
     page = Answer(status=200, body=b"<html>", duration=Seconds(0.01))
     with pytest.raises(Malformed):
-        exposed(kind, (page,) * (1 if kind == "iri" else len(EVM_METHODS)))
+        exposed(kind, (page,) * (1 if kind == "iri" else len(listed_calls("evm"))))
 
 
 @pytest.mark.parametrize("status", [301, 429, 502])

@@ -25,8 +25,8 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.fan_out.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.sending.chosen_nodes import Lanes, named_pick
+from nodegate.relay.requests.sending.lane import NO_NODE, Lane
 from nodegate.relay.requests.sending.sender import Sender
-from nodegate.relay.requests.validators.lane import NO_NODE, Lane
 from support import until
 
 LOG_FIELDS = '"key":"-","method":"publish","class":"write","lane":"write","cost":1'

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, UnixConnector, WSCloseCode, WSMsgType, web
 
+from nodegate.chains.evm.relay.feed import Subscription
+from nodegate.chains.evm.topics import HEADS, Topic
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import text_frame
 from nodegate.relay.memory import budget
@@ -18,8 +20,6 @@ from nodegate.relay.subscriptions import channel
 from nodegate.relay.subscriptions import connection as module
 from nodegate.relay.subscriptions.channel import MAX_BACKLOG_BYTES
 from nodegate.relay.subscriptions.connection import MAX_CALLS_IN_FLIGHT, MAX_HELD_NOTIFICATIONS, Connection
-from nodegate.relay.subscriptions.feed import Subscription
-from nodegate.relay.subscriptions.topics import HEADS, Topic
 from support import TEST_TIMEOUT, until
 
 CALL = '{"id":1}'

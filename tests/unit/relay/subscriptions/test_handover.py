@@ -14,18 +14,20 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from nodegate.chains.cometbft.relay import feed as query_feed
+from nodegate.chains.cometbft.relay.feed import BlockEvents, QueryFeed
+from nodegate.chains.evm.relay import node_socket
+from nodegate.chains.evm.relay.feed import Feed, Filter
+from nodegate.chains.evm.relay.forwarding import Forwarder
+from nodegate.chains.evm.relay.node_socket import NodeSocket, PendingPoller
+from nodegate.chains.evm.topics import PENDING, Topic
 from nodegate.haproxy.contract.headers import ANSWERED, NODE, SERVER
 from nodegate.model.trust import Trust
 from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.subscriptions import handover, node_socket, query_feed, silence, splice
-from nodegate.relay.subscriptions.feed import Feed, Filter
-from nodegate.relay.subscriptions.forwarding import Forwarder
+from nodegate.relay.subscriptions import handover, silence, splice
 from nodegate.relay.subscriptions.handover import Spares
-from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
-from nodegate.relay.subscriptions.query_feed import BlockEvents, QueryFeed
 from nodegate.relay.subscriptions.sources import Sources
-from nodegate.relay.subscriptions.topics import PENDING, Topic
 from nodegate.relay.tasks import BackgroundTasks
 from support import until
 

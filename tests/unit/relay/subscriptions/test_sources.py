@@ -14,21 +14,22 @@ import pytest
 from aiohttp import web
 
 from nodegate.base.files.private import write_private
+from nodegate.chains.evm.relay import block_logs, log_index
+from nodegate.chains.evm.relay.block_logs import BlockLogs, IndexState
+from nodegate.chains.evm.relay.block_sources import BlockSources
+from nodegate.chains.evm.relay.feed import Feed, Filter
+from nodegate.chains.evm.relay.log_index import LogIndex
+from nodegate.chains.evm.relay.node_socket import NodeSocket, PendingPoller
+from nodegate.chains.evm.relay.recent_blocks import parse_block
+from nodegate.chains.evm.topics import PENDING, Topic
 from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED, NODE, SERVER
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.model.trust import Trust
 from nodegate.relay.jsonrpc import encode_call
 from nodegate.relay.members import Members
-from nodegate.relay.subscriptions import block_logs, log_index, sources
-from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
-from nodegate.relay.subscriptions.chain import parse_block
-from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally
-from nodegate.relay.subscriptions.feed import Feed, Filter
-from nodegate.relay.subscriptions.log_index import LogIndex
-from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
-from nodegate.relay.subscriptions.sources import Sources
-from nodegate.relay.subscriptions.topics import PENDING, Topic
+from nodegate.relay.subscriptions import sources
+from nodegate.relay.subscriptions.panel_socket import MAX_REMEMBERED, Tally
 from support import TEST_TIMEOUT, until
 from support.dataplane.error_tables import evm_guard
 from support.nodes.hashed_chain import HashedChain, HashedNode
@@ -47,7 +48,7 @@ class Pool:
         self.paths = paths
         self.nodes = {name: HashedNode(name, CHAIN) for name in (*OWNERS, *TRUST.trusted)}
         self.silent: set[str] = set()
-        self.sources = Sources("main", paths.reads_socket)
+        self.sources = BlockSources("main", paths.reads_socket)
         self.logs = BlockLogs(self.sources, lambda: None, lambda _: evm_guard())
         self.serve(*OWNERS)
 

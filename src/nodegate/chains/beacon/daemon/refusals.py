@@ -31,13 +31,12 @@ class RefusedValidators:
     """Follows the count of refusals, and looks their clients up in the access log. Clients with public addresses are
     left out, because anybody could otherwise raise the alert."""
 
-    def __init__(self, log: LogTail | None) -> None:
-        self._log = log
+    def __init__(self) -> None:
         self._counts: deque[int] = deque([0], maxlen=3)
         self._refused_at: dict[tuple[str, str], Instant] = {}
 
     async def update(
-        self, counts: Iterable[RuleCount], policies: Sequence[ActivePolicy], now: Instant
+        self, counts: Iterable[RuleCount], log: LogTail | None, policies: Sequence[ActivePolicy], now: Instant
     ) -> dict[str, str]:
         """Return how to allow each client that was recently refused, and is not trusted by now."""
         beacon = {pool: each for each in policies if each.kind == KIND for pool in each.pools}
@@ -45,7 +44,7 @@ class RefusedValidators:
         # Each change is looked up twice, because the access log may be later than the count.
         self._counts.append(sum(each.refused for each in own))
         if beacon and len(set(self._counts)) > 1 and any(each.rate for each in own):
-            self._refused_at |= dict.fromkeys(await self._clients(beacon.keys()), now)
+            self._refused_at |= dict.fromkeys(await _clients(log, beacon.keys()), now)
         recent = [each for each in self._refused_at.items() if now - each[1] < REMEMBERED_SECONDS]
         self._refused_at = dict(recent[-MAX_CLIENTS:])
         return {
@@ -54,11 +53,12 @@ class RefusedValidators:
             if pool in beacon and not _is_allowed(client, beacon[pool])
         }
 
-    async def _clients(self, pools: Set[str]) -> list[tuple[str, str]]:
-        if self._log is None:
-            return [(min(pools), UNKNOWN_CLIENT)]
-        found = await asyncio.to_thread(self._log.refused_clients, RULE)
-        return [each for each in found if each[0] in pools and is_within(each[1], _NEARBY)]
+
+async def _clients(log: LogTail | None, pools: Set[str]) -> list[tuple[str, str]]:
+    if log is None:
+        return [(min(pools), UNKNOWN_CLIENT)]
+    found = await asyncio.to_thread(log.refused_clients, RULE)
+    return [each for each in found if each[0] in pools and is_within(each[1], _NEARBY)]
 
 
 def _is_allowed(client: str, policy: ActivePolicy) -> bool:

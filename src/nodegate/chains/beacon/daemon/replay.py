@@ -2,21 +2,24 @@
 
 A node gets all registrations after it was unreachable or its status has changed, and otherwise only the changed ones.
 They bypass HAProxy, so that they reach a node before it is back in service. If a node restarts unnoticed, no fees are
-lost, because block proposals (`nodegate.relay.requests.validators.proposals`) do not rely on this module."""
+lost, because block proposals (`nodegate.chains.beacon.relay.proposals`) do not rely on this module."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 
 from nodegate.base.doubling import doubled
 from nodegate.base.pace import Sleep
+from nodegate.chains.beacon.registrations.formats import TOPICS, Topic, batches, error_message
+from nodegate.chains.beacon.registrations.store import RegistrationStore, Scope
+from nodegate.daemon.parts import Send
 from nodegate.errors import Unavailable
-from nodegate.model import Answer, Intent, Node, Question, Snapshot, by_pool
+from nodegate.model import Intent, Node, Question, Snapshot, by_pool
 from nodegate.model.validators import (
     VALIDATORS_FEATURE,
     NodeRegistrations,
@@ -24,8 +27,6 @@ from nodegate.model.validators import (
 )
 from nodegate.planner.validators import validator_nodes
 from nodegate.ports import Clock
-from nodegate.relay.validators.formats import TOPICS, Topic, batches, error_message
-from nodegate.relay.validators.store import RegistrationStore, Scope
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -40,10 +41,6 @@ MIN_RETRY_DELAY = 1.0
 MAX_RETRY_DELAY = 60.0
 
 MAX_CONCURRENT_REPLAYS = 10
-
-Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
-"""A function that sends a request to a node, at the given IP address if one is known. It returns None if the node does
-not respond."""
 
 _EXCLUDED = NodeRegistrations(
     state=RegistrationState.EXCLUDED,

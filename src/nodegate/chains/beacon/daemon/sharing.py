@@ -16,15 +16,14 @@ from typing import Literal
 
 import msgspec
 
+from nodegate.chains.beacon.registrations.formats import FEE_RECIPIENTS, TOPICS, Registration, Topic
+from nodegate.chains.beacon.registrations.store import RegistrationStore, Scope
 from nodegate.errors import Conflict, NodegateError, NotFound
 from nodegate.model import Snapshot
+from nodegate.model.validators import PREFIX
 from nodegate.ports import Clock, Entry, KeyValues, Listing, version_of
-from nodegate.relay.validators.formats import FEE_RECIPIENTS, TOPICS, Registration, Topic
-from nodegate.relay.validators.store import RegistrationStore, Scope
 
 log = logging.getLogger("nodegate.cluster")
-
-PREFIX = "nodegate/validators/"
 
 SHARDS = 16
 """The number of stored values into which one pool's validator registrations of one type are split. It is part of the
@@ -37,9 +36,6 @@ MAX_DECODED_BYTES = 16 * 2**20
 
 MAX_TOTAL_BYTES = 8 * 2**20
 """The size limit of all shared values together."""
-
-MAX_KUBERNETES_BYTES = 640 * 1024
-"""The size limit of all shared values on Kubernetes, where they share one Secret of 1 MiB with other keys."""
 
 POLL_INTERVAL = 0.25
 """Seconds between two checks of the local store."""

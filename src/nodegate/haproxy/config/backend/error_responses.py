@@ -49,15 +49,15 @@ ESCAPE_DEL = r'regsub("\\x7f","\\x5cu007f",g)'
 def style_of(traffic: Traffic) -> Style:
     if traffic.grpc:
         return Style.GRPC
-    if traffic.beacon_errors:
-        return Style.BEACON
+    if traffic.coded_style:
+        return Style.CODED
     return _STYLES.get(traffic.method_key or "", Style.PLAIN)
 
 
 def default_errors(traffic: Iterable[Traffic] = ()) -> tuple[Words, ...]:
     """Return the default `http-error` directives, one for each status that HAProxy can return itself. They apply before
     a request's pool is known, so all use the beacon API's error format if any pool does, and plain JSON otherwise."""
-    style = Style.BEACON if any(each.beacon_errors for each in traffic) else Style.PLAIN
+    style = Style.CODED if any(each.coded_style for each in traffic) else Style.PLAIN
     return tuple(_http_error(style, status) for status in MESSAGES)
 
 

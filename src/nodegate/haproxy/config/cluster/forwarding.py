@@ -99,7 +99,7 @@ def is_forwarded(gateway: GatewaySpec, pool: str) -> bool:
     """Whether a pool's clients are forwarded to a home gateway. Clients of beacon nodes are not: a validator lists
     several gateways so that its duties depend on no single one."""
     traffic = gateway.traffic_of(pool)
-    if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.beacon_errors:
+    if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.coded_style:
         return False
     return has_affinity(gateway.settings.pool(pool), traffic)
 

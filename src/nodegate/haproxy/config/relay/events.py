@@ -53,7 +53,7 @@ def is_enabled(policy: EnforcedPolicy) -> bool:
     Only the beacon API qualifies. Other APIs' streams may begin with a snapshot or have a cursor, so a second stream
     would not continue the first.
     """
-    return policy.style is Style.BEACON and EVENTS_LANE in policy.lanes
+    return policy.style is Style.CODED and EVENTS_LANE in policy.lanes
 
 
 def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:

@@ -1,7 +1,7 @@
 """gRPC: which calls go through the relay, and how they return.
 
 A gRPC response ends with its status, in trailers. HAProxy forwards those, but it cannot write them once a response has
-begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.relay.grpc`) handles gRPC-Web calls,
+begun, nor convert them to gRPC-Web for browsers. So the relay (`nodegate.chains.rebased_grpc.relay`) handles gRPC-Web calls,
 long-lived streams, and lookups, which it repeats if another node may have the data. It sends each call back as plain
 gRPC through an internal listener, where it is validated, counted, logged and forwarded like any other request of its
 client.

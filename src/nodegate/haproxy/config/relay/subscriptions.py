@@ -29,7 +29,7 @@ from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
 from nodegate.haproxy.config.retries.referrals import record_line
 from nodegate.haproxy.contract import frontends
-from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
+from nodegate.haproxy.contract.decision import STAND_IN_METHOD, Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     ANSWERED,
@@ -57,11 +57,11 @@ FRONTEND = frontends.READS
 
 MAX_CONNECTIONS = 1000
 
-OWN_READ = internal_call_line("eth_blockNumber", timeout=5000)
+OWN_READ = internal_call_line(STAND_IN_METHOD, timeout=5000)
 """A fixed stand-in for the guard's decision, for the relay's own requests, which the guard does not validate. It makes
 them free of charge and retryable on another node."""
 
-OWN_WRITE = internal_call_line("eth_blockNumber", timeout=5000, idempotent=False)
+OWN_WRITE = internal_call_line(STAND_IN_METHOD, timeout=5000, idempotent=False)
 """A fixed stand-in for the guard's decision, for the relay's own requests with the header X-Nodegate-Once. It makes
 them free of charge, and forbids retries."""
 

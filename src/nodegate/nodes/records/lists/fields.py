@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from pydantic import ValidationError
 
+from nodegate.base.chains import has_trait
 from nodegate.base.net.addresses import bracketed
 from nodegate.base.text.redaction import shown_url
 from nodegate.base.text.spelling import TRUE_WORDS, folded, resembles, says_no, says_third_party
@@ -63,7 +64,7 @@ def fields_of(
             fields[field] = given.pop(name)
         elif field == "url":
             fields |= _by_host(given)
-    if fields.get("kind", default_kind) == "evm" and "options" not in fields:
+    if has_trait(str(fields.get("kind", default_kind)), WEBSOCKET_URL) and "options" not in fields:
         fields |= _websocket_option(given)
     if provider := _provider(given):
         fields["provider"] = provider

@@ -16,8 +16,9 @@ from pathlib import Path
 
 from nodegate.errors import Conflict, NotFound, Unavailable
 from nodegate.model import Inventory, Node
-from nodegate.nodes.registry.embedded.registry import SqliteRegistry, backup_of
+from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.ports import Clock
+from nodegate.store.database_file import backup_of
 from nodegate.store.losses import is_worth_keeping, loss_of
 from nodegate.store.saver import Saver
 

@@ -23,6 +23,7 @@ from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer, Call, result_start
+from nodegate.relay.known_calls import LOGS
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpResponse, read_ahead
 from nodegate.relay.requests.sending.sender import Sender, heights_of
@@ -47,7 +48,7 @@ class CacheAccess(Struct):
     def as_cacheable(self, call: Call) -> CacheableCall | None:
         # If the pool's results depend on the URL path, eth_getLogs is not cached: cache keys for logs do not include
         # the path.
-        if self.path and call.method == logs.METHOD:
+        if self.path and call.method == LOGS:
             return None
         state = self.cache.state
         return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method), self.path)

@@ -33,6 +33,7 @@ from nodegate.relay.cache.unconfirmed import Markers
 from nodegate.relay.cache.witnesses import Candidate
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Call, result_response
+from nodegate.relay.known_calls import LOGS
 from nodegate.relay.requests.caching.access import CacheAccess, for_nodes, mark_as_miss, source_of, span_of
 from nodegate.relay.requests.caching.batches import CachedBatch
 from nodegate.relay.requests.caching.coalescing import Coalescer
@@ -128,7 +129,7 @@ class FinalizedRequests:
         self, sender: Sender, decision: Decision, call: Call, *, encoded: bool
     ) -> Awaitable[HttpResponse]:
         decision = for_nodes(decision, sender, call.text)
-        if call.method == logs.METHOD:
+        if call.method == LOGS:
             return self._ranges.respond(RangeSender(sender, encoded=encoded), decision, call)
         return sender.send(call.text, decision, encoded=encoded)
 
@@ -231,7 +232,7 @@ def _must_bypass(request: Request) -> bool:
 
 
 def _is_range(call: CacheableCall) -> bool:
-    return call.method == logs.METHOD and isinstance(call.block, int)
+    return call.method == LOGS and isinstance(call.block, int)
 
 
 async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) -> bytes | None:

@@ -11,7 +11,7 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
-from nodegate.chains.evm.lookups import TRANSACTION_LOOKUPS, is_miss
+from nodegate.base.chains import JSON_RPC_DEFAULT
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
 from nodegate.kinds.differences import Differences, differences_of
@@ -23,6 +23,7 @@ from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.fan_out import fan_out
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
+from nodegate.relay.known_calls import NAMESPACES, TRANSACTION_LOOKUPS, is_miss
 from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.fan_out.votes import at_block, newest_common, reads_latest, vote_of
@@ -66,8 +67,6 @@ _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """The HTTP statuses with which a node's response counts as a vote in a quorum read. 500 is included, because Bitcoin
 nodes use it for ordinary errors, such as an invalid parameter."""
-
-_EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
 @dataclass(slots=True)
@@ -203,14 +202,14 @@ async def _decide(
 
     Return the last round of votes, and the block that the agreed result is from, if known. For monotonic reads, the
     client then counts as having seen that block."""
-    is_evm = decision.call.method.startswith(_EVM_METHODS)
-    at_latest = is_evm and reads_latest(call)
-    # Find the kind of node, which determines the differences between results that are harmless. EVM methods use the
-    # kind "evm" even in a custom kind's pool. Otherwise the policy's name begins with the kind.
-    kind = "evm" if is_evm else policy_of(sender.request).partition(":")[0]
+    is_known = decision.call.method.startswith(NAMESPACES)
+    at_latest = is_known and reads_latest(call)
+    # Find the kind of node, which determines the differences between results that are harmless. Known methods use their
+    # own kind even in a custom kind's pool. Otherwise the policy's name begins with the kind.
+    kind = JSON_RPC_DEFAULT if is_known else policy_of(sender.request).partition(":")[0]
     differences = differences_of(kind, method=decision.call.method)
     floor = floor_of(sender.request)
-    if is_evm:
+    if is_known:
         decision = _no_older_than(decision, floor, at_latest=at_latest)
     query = sender.results and sender.results.query(decision.call.method, call.params)
     decision, keepers = await _with_enough_voters(sender, lanes, decision, needed, members)
@@ -247,7 +246,7 @@ async def _decide(
         if len(set(heads.values())) <= 1:
             break
     charge.settle()
-    if votes.winner is None or not is_evm:
+    if votes.winner is None or not is_known:
         return votes, None
     shown = await block_in_response(sender, votes.winner)
     if shown is None and at_latest:
@@ -273,7 +272,7 @@ async def _with_enough_voters(
 
     Return the guard's decision with the lane to use, and the header values that select the nodes with the old data. The
     second value is None if the lane is unchanged."""
-    if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(_EVM_METHODS):
+    if decision.call.lane != RECEIPTS_LANE or not decision.call.method.startswith(NAMESPACES):
         return decision, None
     if members.longer_indexes and decision.call.method in TRANSACTION_LOOKUPS:
         return decision.in_lane(HEAVY_LANE), [*map(named_pick, members.servers_of(members.longer_indexes))]

@@ -12,8 +12,8 @@ from nodegate.relay.fan_out import fan_out
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.chosen_nodes import Lanes
+from nodegate.relay.requests.sending.lane import NO_NODE, Lane, RelayRefusal, error_response
 from nodegate.relay.requests.sending.sender import Sender
-from nodegate.relay.requests.validators.lane import NO_NODE, Lane, RelayRefusal, error_response
 from nodegate.relay.tasks import BackgroundTasks
 
 

@@ -11,6 +11,7 @@ from nodegate.kinds.fields import optional_hash, optional_quantity
 from nodegate.model import BlockRef
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import encode_call, json_field, parsed_size
+from nodegate.relay.known_calls import BLOCK_BY_NUMBER
 from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.sender import Sender
 
@@ -27,7 +28,7 @@ async def fetch_block(
 
     The call is free of charge, and goes to the same lane as the client's request. `node` has the headers that choose a
     node, if any."""
-    body = encode_call("eth_getBlockByNumber", [name, False])
+    body = encode_call(BLOCK_BY_NUMBER, [name, False])
     try:
         response = await sender.fetch(body, decision.without_cost(), node)
     except OSError:

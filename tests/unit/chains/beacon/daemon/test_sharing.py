@@ -12,15 +12,14 @@ import pytest
 
 from nodegate.chains.beacon.daemon.sharing import (
     FULL_SYNC_INTERVAL,
-    MAX_KUBERNETES_BYTES,
     MAX_TOTAL_BYTES,
-    PREFIX,
     RENEWAL_SECONDS,
     SharedRegistrations,
 )
+from nodegate.chains.beacon.registrations.formats import BUILDER_REGISTRATIONS, FEE_RECIPIENTS, HOUR, Topic
+from nodegate.chains.beacon.registrations.store import RegistrationStore, Scope
 from nodegate.model import Instant, Inventory, Node, Snapshot
-from nodegate.relay.validators.formats import BUILDER_REGISTRATIONS, FEE_RECIPIENTS, HOUR, Topic
-from nodegate.relay.validators.store import RegistrationStore, Scope
+from nodegate.model.validators import MAX_KUBERNETES_BYTES, PREFIX
 from nodegate.store.sqlite import SqliteKeys
 from support.clients.validator_registrations import BOB, builder_registration, fee_recipient, parsed
 

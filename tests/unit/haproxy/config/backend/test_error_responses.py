@@ -48,7 +48,7 @@ def test_only_transient_errors_have_retry_after() -> None:
 def test_errors_without_a_pool_suit_the_beacon_api_only_where_the_gateway_serves_it() -> None:
     for traffic, fields in (
         ([Traffic()], set()),
-        ([Traffic(), Traffic(beacon_errors=True)], {"code", "message"}),
+        ([Traffic(), Traffic(coded_style=True)], {"code", "message"}),
     ):
         for line in default_errors(traffic):
             assert json.loads(line[line.index("string") + 1]).keys() == {"error", *fields}

@@ -13,7 +13,8 @@ from contract.registry_contract import FixedClock, a_node
 from nodegate.errors import Conflict, NotFound, Unavailable
 from nodegate.model import Intent, Inventory, Node, Source
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
-from nodegate.nodes.registry.embedded.registry import SqliteRegistry, backup_of
+from nodegate.nodes.registry.embedded.registry import SqliteRegistry
+from nodegate.store.database_file import backup_of
 from support import until
 
 Opener = Callable[[], RecoverableRegistry]
