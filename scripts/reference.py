@@ -10,7 +10,7 @@ import inspect
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from decimal import Decimal
 from enum import Enum
 from importlib import resources
@@ -101,11 +101,17 @@ def sections(model: type[Section] = Settings, above: str = "") -> dict[str, type
     return found
 
 
-def keys(model: type[Section], note: Callable[[str], str] = lambda key: "") -> Blocks:
+def keys(
+    model: type[Section], note: Callable[[str], str] = lambda key: "", without: Set[str] = frozenset()
+) -> Blocks:
     """The description of a TOML table, and its keys. `note` returns an addition to a key's description."""
-    docs = attribute_docs(model)
     yield linked(inspect.getdoc(model) or "")
-    yield table(
+    yield key_table(model, model.model_fields.keys() - without, note)
+
+
+def key_table(model: type[Section], names: Set[str], note: Callable[[str], str] = lambda key: "") -> str:
+    docs = attribute_docs(model)
+    return table(
         ("Key", "Type", "Default", "Description"),
         (
             (
@@ -115,7 +121,7 @@ def keys(model: type[Section], note: Callable[[str], str] = lambda key: "") -> B
                 docs[name] and docs[name] + note(name),
             )
             for name, field in model.model_fields.items()
-            if docs[name] or section_in(field) is None
+            if name in names and (docs[name] or section_in(field) is None)
         ),
     )
 
@@ -192,19 +198,49 @@ def settings() -> Blocks:
             yield from keys(model, _restart_note(header))
 
 
+AUTHORS_TABLES = ("[chain", "[monotonic]", "[methods.NAME.fill]", "[methods.NAME.partial]")
+"""The beginnings of the headers of the policy's tables that only state facts about a chain's API."""
+
+AUTHORS_KEYS = {
+    "[head]": "url_calls basic_auth sized_responses",
+    "[body]": "named_params jsonrpc_1",
+    "[methods.NAME]": """
+        part_of transaction_hash transaction_result transaction_lookup null_is_missing nonce small changes_in_epoch height
+        hash block state blocks epoch_length receipts blobs search_height variant params without_pow token not_found
+        compare_heads history since live state_index oldest_first registrations unsubscribe once""",
+}
+"""The keys of that sort in the other tables."""
+
+
 def policy_keys() -> Blocks:
     yield (
         "All keys of a policy document, by table. [How the firewall works](../concepts/firewall.md) explains them, and "
         "the [firewall guide](../guides/firewall.md) shows how to apply a document. The defaults here are those of the "
         "keys. The shipped policies override many of them: `nodegate policy show --json` prints the active values."
     )
+    yield "An operator's keys come first. Those [for authors of kinds](#keys-for-authors-of-kinds) follow."
     yield "## Top-level keys"
     yield from keys(Policy)
-    for header, model in sections(Policy).items():
-        yield f"## `{header}`"
-        yield from keys(model)
+    tables = sections(Policy)
+    facts = {header: set(names.split()) for header, names in AUTHORS_KEYS.items()}
+    for header, model in tables.items():
+        if not header.startswith(AUTHORS_TABLES):
+            yield f"## `{header}`"
+            yield from keys(model, without=facts.get(header, set()))
     yield "## Patterns"
     yield inspect.getdoc(patterns) or ""
+    yield "## Keys for authors of kinds"
+    yield (
+        "These keys describe a chain's API. The shipped policies set them. You need them only to "
+        "[add a chain](../guides/add-a-chain.md), or a method that they lack."
+    )
+    for header, model in tables.items():
+        if header in facts:
+            yield f"### More keys of `{header}`"
+            yield key_table(model, facts[header])
+        elif header.startswith(AUTHORS_TABLES):
+            yield f"### `{header}`"
+            yield from keys(model)
 
 
 # Commands

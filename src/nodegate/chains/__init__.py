@@ -1,1 +1,1 @@
-"""One folder for each kind of node, with all that is particular to it. docs/developers/recipes.md lists the files."""
+"""One folder for each kind of node, with all that is particular to it. docs/architecture.md lists the files."""

@@ -5,18 +5,16 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 
 Start reading at `server`, which passes each request to one of these:
 
-- `requests`: clients' HTTP requests. Its `dispatch` picks a handler from `batches`, `caching`, `calls`, `fan_out` or
-  `validators`. The handlers share `sending` (attempts and retries), `messages` (bodies) and `results` (missing data).
+- `requests`: clients' HTTP requests. Its `dispatch` picks a handler from `batches`, `caching`, `calls` or
+  `fan_out`. The handlers share `sending` (attempts and retries), `messages` (bodies) and `results` (missing data).
 - `routing`: failover decisions, when HAProxy cannot choose a node or doubts a response.
-- `subscriptions`: WebSockets, subscriptions and filters.
+- `subscriptions`: WebSockets, and what all subscriptions share.
 - `event_streams`: server-sent events, such as a beacon node's.
-- `grpc`: gRPC-Web and gRPC streams.
-- `audits`: spot checks of third parties' responses.
+- `parts`: what the chains and `nodegate.trust` add, such as EVM subscriptions, gRPC and audits.
 
 Stored and shared state:
 
 - `cache`: the persistent cache.
-- `validators`: the store of validator registrations.
 - `guards`: the active policies, each loaded into the guard.
 - `members`: each pool's nodes, as the daemon publishes them.
 - `memory`: the budget that everything held for a client counts against.
@@ -29,7 +27,7 @@ Communication:
 - `reads`: the relay's own calls to nodes.
 - `fan_out`: runs one request on several nodes, in parallel or hedged.
 - `announcements`: reports to HAProxy which blocks clients are about to see.
-- `jsonrpc`: parses and builds messages. `block_ids` parses their block arguments.
+- `jsonrpc`: parses and builds messages. `block_ids` parses their block arguments, and `known_calls` names methods.
 
 Processes:
 

@@ -6,8 +6,7 @@ import asyncio
 from urllib.parse import urlsplit
 
 from nodegate.errors import Unavailable
-from nodegate.monitoring.alerting.channels import Channel
-from nodegate.monitoring.alerting.notices import Document
+from nodegate.ports.channels import Channel, Document
 
 
 class DisplayChannel(Channel):

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 
 import aiohttp
 
-from nodegate.settings import SourceSettings
+from nodegate.ports import SourceSettings
 
 POLL_INTERVAL = 1.0
 """Seconds between requests. If your service can push changes, wait for those instead."""

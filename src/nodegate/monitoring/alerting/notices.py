@@ -14,6 +14,7 @@ from nodegate.monitoring.alerting.remedies import remedy_of, silence_command
 from nodegate.monitoring.alerting.rules import Alert, Notice
 from nodegate.monitoring.alerting.summaries import PoolState, summary
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.ports.channels import Document
 
 MAX_LISTED_ALERTS = 50
 """Maximum alerts per document; `more` counts the others. A mail of 10,000 lines helps nobody."""
@@ -25,8 +26,6 @@ BREAK = "\u200b"
 _ACTIVE = re.compile(r"@(?=\w)|:(?=//)|<(?=\S)|\](?=[(\[:])|\bwww(?=\.)", re.IGNORECASE)
 """Matches the syntax that chat and mail clients turn into mentions or links: `@channel`, `http://…`, Slack's
 `<!channel>`, Markdown's `[text](link)`, and `www.…`."""
-
-Document = Mapping[str, Any]
 
 
 def documents(

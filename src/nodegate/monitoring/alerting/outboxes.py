@@ -10,10 +10,10 @@ from dataclasses import replace
 
 from nodegate.errors import Unavailable
 from nodegate.model import Instant, Seconds
-from nodegate.monitoring.alerting.channels import Channel
 from nodegate.monitoring.alerting.store import Delivery, EventStore
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY, Outbox, TryLater
 from nodegate.ports import Clock
+from nodegate.ports.channels import Channel
 
 DELIVERY_TIMEOUT = 900.0
 """Seconds after which an attempt fails, even if a plug-in's channel ignores its `timeout`."""

@@ -18,7 +18,7 @@ from nodegate.errors import NotFound, Unavailable
 from nodegate.model import Instant, Seconds, Snapshot, Status
 from nodegate.model.actor import ActorType
 from nodegate.monitoring.alerting import api_documents, notices, sharing
-from nodegate.monitoring.alerting.channels import Channel, channels_of, try_channel
+from nodegate.monitoring.alerting.channels import channels_of, try_channel
 from nodegate.monitoring.alerting.claims import Claims
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.monitoring.alerting.evaluation import EvaluationState, evaluate
@@ -33,6 +33,7 @@ from nodegate.monitoring.alerting.store import EventStore, Query
 from nodegate.monitoring.alerting.summaries import RequestCounts, pool_states
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.ports import Clock, clock_error
+from nodegate.ports.channels import Channel
 from nodegate.settings import Settings
 from nodegate.settings.alerts import ALERT_EVENTS
 from nodegate.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument

@@ -17,7 +17,7 @@ from pydantic import SecretStr, ValidationError
 from nodegate.base.net.backoff import MAX_RETRY_AFTER, retry_after
 from nodegate.errors import BadDocument, Refused, Unavailable
 from nodegate.model import Instant
-from nodegate.monitoring.alerting.channels import Channel, channels_of
+from nodegate.monitoring.alerting.channels import channels_of
 from nodegate.monitoring.alerting.channels.command import CommandChannel
 from nodegate.monitoring.alerting.channels.email import EmailChannel
 from nodegate.monitoring.alerting.channels.webhook import (
@@ -28,6 +28,7 @@ from nodegate.monitoring.alerting.notices import as_text, documents, for_slack, 
 from nodegate.monitoring.alerting.rules import Alert, Notice, Rule
 from nodegate.monitoring.outbox import TryLater
 from nodegate.monitoring.telemetry.events import Severity
+from nodegate.ports.channels import Channel
 from nodegate.settings import ChannelSettings, Settings, load_settings
 from nodegate.settings.mail import MailSettings
 from support import free_port, is_running, until

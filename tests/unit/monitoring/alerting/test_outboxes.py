@@ -9,12 +9,11 @@ import pytest
 
 from nodegate.errors import Refused, Unavailable
 from nodegate.model import Seconds
-from nodegate.monitoring.alerting.channels import Channel
 from nodegate.monitoring.alerting.events import StateChange
-from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY, POLL_INTERVAL, TryLater
+from nodegate.ports.channels import Channel, Document
 from nodegate.settings import ChannelSettings
 from support.daemon.daemon_double import SetClock
 

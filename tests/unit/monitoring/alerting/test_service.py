@@ -13,14 +13,14 @@ import pytest
 
 from nodegate.errors import NotFound, Unavailable
 from nodegate.model import Instant, Seconds, Status
-from nodegate.monitoring.alerting.channels import Channel, channels_of
+from nodegate.monitoring.alerting.channels import channels_of
 from nodegate.monitoring.alerting.evaluation import EvaluationState
-from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.rules import Silence
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
+from nodegate.ports.channels import Channel, Document
 from nodegate.settings import Settings
 from support import until
 from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from nodegate.base.text.redaction import Redactor, with_url_parts
 from nodegate.errors import Unavailable, install_command
-from nodegate.monitoring.alerting.channels import Channel, on_one_line
-from nodegate.monitoring.alerting.notices import Document, as_text
+from nodegate.monitoring.alerting.channels import on_one_line
+from nodegate.monitoring.alerting.notices import as_text
+from nodegate.ports.channels import Channel, Document
 from nodegate.settings import Settings
 
 if TYPE_CHECKING:

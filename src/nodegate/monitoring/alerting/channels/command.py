@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from nodegate.base.process import programs
 from nodegate.errors import Unavailable
-from nodegate.monitoring.alerting.channels import Channel, on_one_line
-from nodegate.monitoring.alerting.notices import Document, payload
+from nodegate.monitoring.alerting.channels import on_one_line
+from nodegate.monitoring.alerting.notices import payload
+from nodegate.ports.channels import Channel, Document
 
 MAX_QUOTED_BYTES = 300
 """Bytes of the end of a program's standard error that messages quote."""

@@ -6,10 +6,10 @@ import logging
 from typing import Any
 
 from nodegate.errors import NodegateError, Refused
-from nodegate.monitoring.alerting.channels import Channel
-from nodegate.monitoring.alerting.notices import Document, as_text
+from nodegate.monitoring.alerting.notices import as_text
 from nodegate.monitoring.alerting.smtp import compose_mail, send
 from nodegate.monitoring.outbox import TryLater
+from nodegate.ports.channels import Channel, Document
 from nodegate.settings import Settings
 
 log = logging.getLogger("nodegate.alerts")

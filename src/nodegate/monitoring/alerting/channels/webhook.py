@@ -14,10 +14,11 @@ import aiohttp
 from nodegate.base.files.pem import system_context
 from nodegate.base.net.backoff import retry_after
 from nodegate.errors import Unavailable
-from nodegate.monitoring.alerting.channels import Channel, on_one_line, read_secret
+from nodegate.monitoring.alerting.channels import on_one_line
 from nodegate.monitoring.alerting.channels.proxy import proxy_for
-from nodegate.monitoring.alerting.notices import Document, for_slack, payload
+from nodegate.monitoring.alerting.notices import for_slack, payload
 from nodegate.monitoring.outbox import TryLater
+from nodegate.ports.channels import Channel, Document, read_secret
 
 SIGNATURE = "X-Nodegate-Signature"
 """`t=SECONDS,v1=HEX`: HMAC-SHA256 of `SECONDS.BODY`. The time is signed too, to prevent replays."""

@@ -1,4 +1,6 @@
-"""Interfaces to everything external: node kinds, node sources, registries, the cluster store and the clock. Pure."""
+"""Interfaces to everything external: node kinds, node sources, registries, the cluster store and the clock.
+
+`channels` has the base class of alert channels."""
 
 from __future__ import annotations
 
@@ -109,6 +111,17 @@ class BlockReader(Protocol):
         `node.options` includes the options that the adapter has learned from earlier probes. If the generator raises,
         the exception is logged and the node is left out of the comparison."""
         ...
+
+
+class SourceSettings(Protocol):
+    """One `[[sources]]` table of nodegate.toml."""
+
+    @property
+    def url(self) -> str: ...
+
+    @property
+    def options(self) -> Mapping[str, Scalar | list[Scalar]]:
+        """The keys besides `url`, `pool`, `kind` and `ownership`."""
 
 
 class NodeSource(Protocol):
