@@ -25,8 +25,8 @@ from nodegate.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from nodegate.relay.requests.batches.splitting import MAX_CONCURRENT_PARTS
-from nodegate.relay.routing.context import SHORT_WAIT
 from nodegate.relay.routing.gateway import HaproxyGateway
+from nodegate.relay.routing.waits import SHORT_WAIT
 from support import running, until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule

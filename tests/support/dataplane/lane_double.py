@@ -28,10 +28,11 @@ from nodegate.model.node_errors import Classification
 from nodegate.relay.members import Members
 from nodegate.relay.requests.results.doubts import Doubts
 from nodegate.relay.requests.sending.job import Job
-from nodegate.relay.routing.context import Recent, RoutingContext
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.decide import decide
 from nodegate.relay.routing.index_states import IndexState, NodeIndex
 from nodegate.relay.routing.ports import NodeRequest, Response
+from nodegate.relay.routing.recent import Recent
 
 HEAD = 1000
 NEVER = float("inf")

@@ -17,10 +17,11 @@ from nodegate.haproxy.contract.referrals import Cause, Instruction
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.holdings import Data, Need
 from nodegate.relay.routing import keepers
-from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable
+from nodegate.relay.routing.context import RoutingContext, Unavailable
 from nodegate.relay.routing.decide import Policy, RoutingPart
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.waits import SHORT_WAIT
 
 NO_BLOBS = "no node that is available has all blobs of this block"
 

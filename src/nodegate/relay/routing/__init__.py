@@ -9,7 +9,8 @@ snapshot of the nodes and the client. The *executor* is the relay's retry loop. 
   client has seen (`floors`), old data (`history`) or indexed logs (`logs`).
 - `steps`: carries out the retries that the other modules choose.
 - `preference`: the attempts of calls that prefer trusted nodes.
-- `context`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
+- `context`: one referral's state. `record`: what the guard knows; pure. `snapshots` fetches it again.
+- `probing`: the relay's own requests to nodes, whose results are shared through `recent`. `waits`: a request's waits.
 - `ports`: the I/O that the policies need. `gateway` implements it, and `handler` serves the referrals.
 
 Nothing is kept between the referrals of a request: its attempts travel with it, and so does the time that it has

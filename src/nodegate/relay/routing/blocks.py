@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import random
 
-from nodegate.relay.routing import faults
-from nodegate.relay.routing.context import SHORT_WAIT, RoutingContext, Unavailable
+from nodegate.relay.routing import faults, probing, waits
+from nodegate.relay.routing.context import RoutingContext, Unavailable
 from nodegate.relay.routing.record import Node
+from nodegate.relay.routing.waits import SHORT_WAIT
 
 
 def no_block(height: int | None) -> str:
@@ -46,14 +47,14 @@ async def await_block(ctx: RoutingContext) -> None:
     Unavailable."""
     suggested = ctx.next_server
     ctx.next_server = ""
-    await ctx.find_own_node()
+    await probing.find_own_node(ctx)
     # Do not wait for a block if the lane is empty: HAProxy then returns a more specific error. Do not wait either if
     # the lane has only third parties, none of them the client's sticky node. Load balancing then picks a node, and
     # HAProxy checks afterwards that it had the required block.
     if not ctx.record.text.lane_size or (ctx.record.text.has_third_parties and not lane_nodes(ctx)):
         return
-    for look, delay in enumerate(ctx.delays(SHORT_WAIT)):
-        await ctx.pause(delay)
+    for look, delay in enumerate(waits.delays(ctx, SHORT_WAIT)):
+        await waits.pause(ctx, delay)
         nodes = lane_nodes(ctx)
         nodes = [node for node in nodes if node.server in ctx.serving] or nodes
         if server := _known_server(ctx, nodes, suggested):
@@ -64,7 +65,7 @@ async def await_block(ctx: RoutingContext) -> None:
         if not nodes or (look and not ctx.record.text.is_plausible):
             break
         server = nodes[(ctx.turn + look) % len(nodes)].server
-        if await ctx.probe(server, ctx.required_block):
+        if await probing.probe(ctx, server, ctx.required_block):
             ctx.next_server = server
             return
     ctx.next_server = _known_server(ctx, lane_nodes(ctx, takes_any=True), "")

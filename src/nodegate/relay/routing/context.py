@@ -1,65 +1,32 @@
-"""The state of one routing decision, with helpers that fetch the nodes' current state from the guard, wait, and probe
-nodes."""
+"""The request that HAProxy has referred to the relay, and the choices of one routing decision about it.
+
+`snapshots` fetches the nodes' current state for it, `probing` asks nodes, and `waits` lets it wait."""
 
 from __future__ import annotations
 
-import asyncio
-import math
 import random
 import zlib
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping
 from functools import cached_property
-from http import HTTPStatus
-from itertools import chain, repeat
 from typing import NamedTuple
-
-from cachetools import FIFOCache
-from msgspec.structs import replace
 
 from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
-from nodegate.haproxy.contract.headers import BALANCED, CLIENT, SERVER
-from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
+from nodegate.haproxy.contract.referrals import Flag, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.holdings import Holdings
-from nodegate.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.requests.messages.bodies import inflated
 from nodegate.relay.requests.results.gaps import Query
 from nodegate.relay.requests.sending.sender import parse_heights
 from nodegate.relay.routing.expected_errors import is_lack_expected
-from nodegate.relay.routing.index_states import NodeIndex
-from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
-from nodegate.relay.routing.probes import block_requests, evidence_in, form_headers
-from nodegate.relay.routing.record import Node, Record, parse_record
-
-LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
-"""Backoff schedule of a waiting request: the seconds to sleep before each poll of the nodes. The last delay repeats."""
-
-SHORT_WAIT = 2.0
-"""Seconds to wait for something that may never come, such as a block that no node is known to have."""
-
-HURRIED_WAIT = 0.4
-"""Seconds to wait for a node to catch up when HAProxy needs a quick routing decision. In some lanes, HAProxy stops
-inspecting a response two seconds after the attempt began, so a longer wait would come too late."""
+from nodegate.relay.routing.ports import Gateway
+from nodegate.relay.routing.recent import Recent
+from nodegate.relay.routing.record import Node, parse_record
 
 MAX_WAIT = 5.0
 """Seconds for all waits of one request together, over all its attempts. Most client libraries give up after ten."""
-
-PROBE_INTERVAL = 0.1
-"""Seconds between two probes of one node for one block, however many requests wait."""
-
-PROBE_TIMEOUT = 1.0
-
-MAX_READ_ATTEMPTS = 3
-"""Attempts at one of the relay's own reads from a node. One failure must not mark the node as unreachable, because it
-may be the only one with a block that a client has seen."""
-
-MAX_REMEMBERED = 4096
-"""Maximum entries in the cache of recent probes, and in each pool's cache of which nodes have indexed a block's
-logs."""
 
 _CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
 
@@ -82,69 +49,6 @@ class OwnNode(NamedTuple):
     height: int
     """The height of the node's head; 0 if unknown."""
     server: str
-
-
-class ProbeResult(NamedTuple):
-    """The result of asking a node for a block."""
-
-    height: int | None = None
-    """The block's height; None if the node has not returned the block."""
-    body: bytes | None = None
-    """The body of the node's response; None if the node has not responded."""
-
-
-class LogCheck(NamedTuple):
-    """A cached check of whether some servers have indexed the logs of a block."""
-
-    block: str
-    at: float
-    states: dict[str, NodeIndex]
-
-
-@dataclass(slots=True)
-class HeadsRound:
-    """The result of last asking a pool's nodes for their head heights. Concurrent requests share it, instead of each
-    asking the nodes itself."""
-
-    started: float = -math.inf
-    heights: dict[str, int] = field(default_factory=dict)
-    """The height of each node that has responded, by server name."""
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while a round runs, so that other requests wait for its result."""
-
-    async def current(
-        self,
-        ask: Callable[[], Awaitable[dict[str, int]]],
-        now: Callable[[], float],
-        sleep: Callable[[float], Awaitable[None]],
-        interval: float = PROBE_INTERVAL,
-    ) -> dict[str, int]:
-        """Return the nodes' head heights, by calling `ask` at most once per `interval` seconds. Concurrent callers
-        share one call of `ask`. A caller never gets the result of a call that began before it arrived, because those
-        heights could be outdated."""
-        called = now()
-        async with self.lock:
-            if self.started < called:
-                if (pause := self.started + interval - now()) > 0:
-                    await sleep(pause)
-                started = now()
-                self.heights = await ask()
-                self.started = started
-            return self.heights
-
-
-@dataclass(slots=True)
-class Recent:
-    """Recent probes and checks of nodes, which all routing decisions of one process share to avoid repeating them."""
-
-    probes: FIFOCache[tuple[str, str], tuple[int | None, float]] = field(
-        default_factory=lambda: FIFOCache(MAX_REMEMBERED)
-    )
-    """The block that a node was last asked for, and when; by pool and server."""
-    log_checks: dict[str, dict[tuple[str, ...], LogCheck]] = field(default_factory=dict)
-    """The latest result of asking servers whether they have indexed a block's logs, by pool and by the tuple of those
-    servers."""
-    heads: dict[str, HeadsRound] = field(default_factory=dict)
 
 
 class RoutingContext:
@@ -182,8 +86,10 @@ class RoutingContext:
             number, height, server = referral.own_node.split(" ")
             self.own = OwnNode(int(number), int(height), server)
         self.waited_ms = referral.waited
-        self._deadline = gateway.now() + MAX_WAIT - referral.waited / 1000
-        self._named = {referral.server, referral.pinned, self.next_server, *self.serving} - {""}
+        self.deadline = gateway.now() + MAX_WAIT - referral.waited / 1000
+        """The time at which the request has waited `MAX_WAIT` in total."""
+        self.named = {referral.server, referral.pinned, self.next_server, *self.serving} - {""}
+        """The servers that every snapshot must include."""
 
     @cached_property
     def decision(self) -> Decision:
@@ -346,159 +252,7 @@ class RoutingContext:
     def can_serve(self, server: str) -> bool:
         return self.has_block(server) and self.offers_method(server)
 
-    # Methods that fetch the nodes' state from the guard, or wait for it to change. Fetching raises OSError if HAProxy
-    # is down.
-
     def keep_in_record(self, servers: Iterable[str]) -> None:
         """Have the guard include `servers` in all later snapshots. For a large pool it otherwise lists only a few
         nodes."""
-        self._named.update(servers)
-
-    async def refresh(self, *, release: bool = False) -> Record:
-        """Fetch a new snapshot of the nodes from the guard. Raises OSError.
-
-        Set `release` if no node has the newest block that the client has seen. The guard then relaxes that requirement
-        by one step, such as by ignoring the block's hash."""
-        return await self._read(replace(self._query(), release=release))
-
-    async def any_node_has(self, block: int) -> bool:
-        record = parse_record(await self.gateway.read_record(replace(self._query(), block=block)))
-        return any(node.has(Flag.HAS_BLOCK) for node in record.by_block)
-
-    def delays(self, seconds: float, *, shortest: float = 0.0) -> Iterator[float]:
-        """Yield the seconds to sleep before each poll of a wait loop.
-
-        - `seconds`: the length of the wait. It ends earlier if the request has waited `MAX_WAIT` in total.
-        - `shortest`: the minimum delay between two polls."""
-        end = min(self.gateway.now() + seconds, self._deadline)
-        for look, scheduled in enumerate(chain(LOOK_DELAYS, repeat(LOOK_DELAYS[-1]))):
-            delay = max(scheduled, shortest) if look else scheduled
-            left = end - self.gateway.now()
-            if delay and left <= 0:
-                self._count_waiting()
-                return
-            yield min(delay, left) if delay else 0.0
-
-    async def pause(self, seconds: float) -> None:
-        """Sleep, and then refresh the snapshot of the nodes. A pause of 0 seconds does neither."""
-        if seconds:
-            await self.gateway.sleep(seconds)
-            await self.refresh()
-            self._count_waiting()
-
-    def _count_waiting(self) -> None:
-        """Add the time that this routing decision has taken to the request's total wait, which is limited to five
-        seconds.
-
-        Call it only when waiting for a node. If every routing decision counted, the quick ones for the many parts of a
-        split batch would use up the limit."""
-        self.waited_ms = round(1000 * (MAX_WAIT - self._deadline + self.gateway.now()))
-
-    def _query(self) -> RecordQuery:
-        referral = self.referral
-        return RecordQuery(
-            pool=referral.pool,
-            backend=referral.backend,
-            decision=referral.decision,
-            ticket=referral.ticket,
-            named=" ".join([*self._named, self.own.server if self.own else ""]),
-            logs_method=referral.logs_method,
-        )
-
-    async def _read(self, query: RecordQuery) -> Record:
-        self.record = parse_record(await self.gateway.read_record(query))
-        return self.record
-
-    # The following methods send the relay's own requests to nodes, such as probes for a block.
-
-    async def ask(
-        self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT
-    ) -> ProbeResult:
-        """Ask a node for a block, by default its head, and report the response to the guard."""
-        asked, _ = await self._ask({SERVER: server}, height, timeout)
-        return asked
-
-    async def probe(self, server: str, height: int | None) -> bool:
-        """Ask a node for the block at `height`, and return True if it has that block. Return False without asking if
-        the same probe was sent within `PROBE_INTERVAL`."""
-        probes = self.recent.probes
-        key = (self.referral.pool, server)
-        now = self.gateway.now()
-        if (last := probes.get(key)) and last[0] == height and now - last[1] < PROBE_INTERVAL:
-            return False
-        probes[key] = (height, now)
-        return (await self.ask(server, height)).height == height
-
-    async def find_own_node(self) -> None:
-        """In a pool with third parties, find the client's sticky node and store it in `own`. It is normally the only
-        third party that may serve the request.
-
-        To find it, the relay sends a request for the head with the client's session key, and sees which node
-        responds."""
-        if not self.record.text.has_third_parties or self.referral.pinned or self.own:
-            return
-        client = self.referral.affinity or str(random.getrandbits(30))
-        asked, response = await self._ask({CLIENT: client}, None, PROBE_TIMEOUT)
-        if response:
-            self.own = OwnNode(response.server_id, asked.height or 0, response.server)
-
-    async def balanced_node(self) -> OwnNode | None:
-        """Find the node to which load balancing sends the client; None if unknown. This ignores the temporary
-        redirection of a client to the node that received its last transaction."""
-        client = {CLIENT: self.referral.affinity or str(self.turn), BALANCED: "1"}
-        asked, response = await self._ask(client, None, PROBE_TIMEOUT)
-        if response is None:
-            # Some kinds of node have no request for the head. Send a dummy request instead: HAProxy names the
-            # responding node even if the response is an error.
-            request = NodeRequest(body=b"{}", headers=form_headers(self.referral))
-            response = await self.gateway.call(self.referral.pool, request, client, PROBE_TIMEOUT)
-        if response is None or not response.server:
-            return None
-        return OwnNode(response.server_id, asked.height or 0, response.server)
-
-    async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
-        """Send a cheap read, with retries, to the node that the headers in `node` select. Return None if no attempt
-        gets a response. If the headers name a specific server, it is then reported to the guard as unreachable."""
-        pool = self.referral.pool
-        deadline = self.gateway.now() + timeout / 2
-        response = None
-        for _ in range(MAX_READ_ATTEMPTS):
-            response = await self.gateway.call(pool, request, node, timeout)
-            if response and not _is_from(node, request, response):
-                response = None
-            if (response and not self.is_internal_error(response)) or self.gateway.now() > deadline:
-                break
-        if response is None and SERVER in node:
-            await self.report_unreachable(node[SERVER])
-        return response
-
-    async def report_unreachable(self, server: str) -> None:
-        await self._read(replace(self._query(), unreachable=server))
-
-    def is_internal_error(self, response: Response) -> bool:
-        found = self.gateway.classify(self.referral.pool, response.status, response.body or b"")
-        return found.error_class is ErrorClass.INTERNAL
-
-    async def _ask(
-        self, node: Mapping[str, str], height: int | None, timeout: float
-    ) -> tuple[ProbeResult, Response | None]:
-        requests, name, evidence = block_requests(self.referral, height)
-        response = None
-        for request in requests:
-            started = self.record.text.stamp
-            if (response := await self.read(node, request, timeout)) is None:
-                return ProbeResult(), None
-            self.keep_in_record([response.server])
-            learn = f"{response.server_id}|{response.server}|{started}|{evidence}|{name}"
-            record = await self._read(replace(self._query(), learn=learn, text=evidence_in(response, name)))
-            if record.text.learned is not None:
-                return ProbeResult(record.text.learned, response.body), response
-        return ProbeResult(None, response and response.body), response
-
-
-def _is_from(node: Mapping[str, str], request: NodeRequest, response: Response) -> bool:
-    """True if the response comes from the requested node, and not from the gateway itself or a node to which HAProxy
-    has failed over."""
-    is_clients_error = HTTPStatus.BAD_REQUEST <= response.status < HTTPStatus.INTERNAL_SERVER_ERROR
-    has_responded = response.status == HTTPStatus.OK or (request.target != "/" and is_clients_error)
-    return has_responded and bool(response.server) and node.get(SERVER, response.server) == response.server
+        self.named.update(servers)

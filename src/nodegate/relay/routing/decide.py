@@ -27,14 +27,16 @@ from nodegate.relay.routing import (
     lookups,
     nonces,
     preference,
+    probing,
     selection,
     sent,
     steps,
 )
-from nodegate.relay.routing.context import HURRIED_WAIT, MAX_WAIT, OwnNode, RoutingContext, Unavailable
+from nodegate.relay.routing.context import MAX_WAIT, OwnNode, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
+from nodegate.relay.routing.waits import HURRIED_WAIT
 
 TRANSACTION_TIMEOUT = 10.0
 
@@ -96,7 +98,7 @@ async def _select(ctx: RoutingContext) -> Instruction:
 
 
 async def _find_own_node(ctx: RoutingContext) -> Instruction:
-    await ctx.find_own_node()
+    await probing.find_own_node(ctx)
     return steps.with_variables(ctx, Instruction())
 
 
@@ -240,7 +242,7 @@ async def _after_resent_transaction(ctx: RoutingContext) -> Instruction | None:
         return None
     body = encode_call(referral.transaction_lookup, [referral.resent])
     request = NodeRequest(body=body, headers=form_headers(referral))
-    response = await ctx.read({SERVER: referral.server}, request, TRANSACTION_TIMEOUT)
+    response = await probing.read(ctx, {SERVER: referral.server}, request, TRANSACTION_TIMEOUT)
     result = json_field(response.body or b"", "result") if response else None
     is_found = isinstance(result, dict) and referral.resent.encode() in to_bytes(result).lower()
     return Instruction(action=Action.CONFIRM) if is_found else None

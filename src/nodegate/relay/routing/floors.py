@@ -18,8 +18,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
+from nodegate.relay.routing import probing, snapshots, waits
+from nodegate.relay.routing.context import MAX_WAIT, RoutingContext
 from nodegate.relay.routing.record import Node
+from nodegate.relay.routing.waits import SHORT_WAIT
 
 MAX_ASKS = 3
 """Maximum number of nodes to probe in one poll."""
@@ -94,8 +96,8 @@ async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
     The server `chosen` for the request is skipped, because it cannot be behind its own earlier responses."""
     servers = [node.server for node in ctx.record.by_floor if node.is_open and node.server != chosen]
     for server in servers:
-        if (await ctx.ask(server)).height is None:
-            await ctx.report_unreachable(server)
+        if (await probing.ask(ctx, server)).height is None:
+            await snapshots.report_unreachable(ctx, server)
     return bool(servers)
 
 
@@ -111,7 +113,7 @@ async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
 
     ctx.keep_in_record(servers)
     if not {node.server for node in ctx.record.by_floor}.issuperset(servers):
-        await ctx.refresh()
+        await snapshots.refresh(ctx)
     if among(has_floor=True) or not among(has_floor=False):
         return among(has_floor=True)
     await close_reads(ctx)
@@ -146,16 +148,16 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
     - The wait continues only if the client saw its block within the last few seconds."""
     short_end = ctx.gateway.now() + SHORT_WAIT
     node = None
-    for look, delay in enumerate(ctx.delays(seconds)):
+    for look, delay in enumerate(waits.delays(ctx, seconds)):
         is_early = look >= _PATIENT_LOOKS and ctx.gateway.now() < short_end
-        await ctx.pause(delay)
+        await waits.pause(ctx, delay)
         is_overdue = ctx.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(ctx)
         # Later polls alternate between asking for the newest block that the client has seen and for the head. If that
         # block was orphaned, no node will return it, and only a higher head proves that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx) and not ctx.invited:
-            balanced = await ctx.balanced_node()
+            balanced = await probing.balanced_node(ctx)
             ctx.invited = balanced.server if balanced else ""
         servers = _servers_to_ask(ctx, look, only_preferred=look == 0 or needs_home)
         if look >= _PATIENT_LOOKS and node is None:
@@ -241,9 +243,9 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
     """Probe servers concurrently for a block, or for their heads if `height` is None. Then fetch the nodes' state from
     the guard once more: each probe also fetches it, but an older copy may arrive last."""
     before = ctx.record
-    await asyncio.gather(*(ctx.probe(server, height) for server in servers))
+    await asyncio.gather(*(probing.probe(ctx, server, height) for server in servers))
     if len(servers) > 1 or (servers and ctx.record is before):
-        await ctx.refresh()
+        await snapshots.refresh(ctx)
 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
@@ -276,7 +278,7 @@ async def _best_after_release(ctx: RoutingContext, *, is_early: bool, is_overdue
         is_abandoned = is_overdue and ctx.record.text.is_floor_unconfirmed
         if not (has_expired or is_abandoned):
             break
-        await ctx.refresh(release=True)
+        await snapshots.refresh(ctx, release=True)
         if node := best_node(ctx):
             return node
     return None

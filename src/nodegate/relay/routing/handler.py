@@ -8,9 +8,10 @@ from nodegate.haproxy.contract import referrals
 from nodegate.haproxy.contract.referrals import Referral
 from nodegate.relay.http.server import Request
 from nodegate.relay.requests.sending.own_reads import read_whole
-from nodegate.relay.routing.context import Recent, RoutingContext
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.decide import decide, routing_parts
 from nodegate.relay.routing.gateway import HaproxyGateway
+from nodegate.relay.routing.recent import Recent
 
 MAX_BYTES = 16 * 2**20
 """Memory limit for all routing decisions in flight. It is separate from the clients' memory budget, so that clients

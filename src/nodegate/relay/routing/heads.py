@@ -13,7 +13,9 @@ import asyncio
 from functools import partial
 
 from nodegate.haproxy.contract.referrals import Flag
-from nodegate.relay.routing.context import HeadsRound, RoutingContext
+from nodegate.relay.routing import probing
+from nodegate.relay.routing.context import RoutingContext
+from nodegate.relay.routing.recent import HeadsRound
 
 MAX_ASKED = 8
 """Maximum number of nodes that are asked for their heads at once. In a larger pool, nodes that the guard knows to be
@@ -58,7 +60,7 @@ async def _ask_all(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
 
 
 async def _heights(ctx: RoutingContext, servers: list[str]) -> dict[str, int]:
-    asked = await asyncio.gather(*(ctx.ask(server, timeout=HEAD_TIMEOUT) for server in servers))
+    asked = await asyncio.gather(*(probing.ask(ctx, server, timeout=HEAD_TIMEOUT) for server in servers))
     heights = zip(servers, (each.height for each in asked), strict=True)
     return {server: height for server, height in heights if height is not None}
 

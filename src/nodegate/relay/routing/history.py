@@ -36,11 +36,12 @@ from nodegate.relay.requests.results.gaps import NO_HISTORY, Gaps, ResponseKind
 from nodegate.relay.requests.results.items import result_items
 from nodegate.relay.requests.sending.batch_repeats import has_retried_calls
 from nodegate.relay.requests.sending.chosen_nodes import named_pick
-from nodegate.relay.routing import faults, floors, heads, lookups, sent, steps
-from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext, Unavailable
+from nodegate.relay.routing import faults, floors, heads, lookups, probing, sent, snapshots, steps, waits
+from nodegate.relay.routing.context import MAX_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
 from nodegate.relay.routing.steps import Step
+from nodegate.relay.routing.waits import SHORT_WAIT
 
 NOT_CAUGHT_UP = "the nodes with the oldest data have not caught up with block {}, try again soon"
 TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
@@ -364,7 +365,7 @@ async def nodes_keeping_more(
     if not (named := sorted(filter(ctx.offers_method, more), key=order)[:MAX_NAMED]):
         return []
     ctx.keep_in_record(named)
-    nodes = (await ctx.refresh()).nodes
+    nodes = (await snapshots.refresh(ctx)).nodes
     return [
         server
         for server in named
@@ -380,7 +381,7 @@ async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bo
     # After more than two attempts, probe the candidates and drop those that do not respond. If the chosen node has just
     # died, HAProxy silently sends the request elsewhere, so the relay could keep choosing the dead node.
     if len(ctx.attempts) > 2:
-        servers = [server for server in servers if (await ctx.ask(server)).height is not None]
+        servers = [server for server in servers if (await probing.ask(ctx, server)).height is not None]
     return await go_to(ctx, *servers)
 
 
@@ -390,8 +391,8 @@ async def go_to(ctx: RoutingContext, *servers: str) -> bool:
     could take the retry of a stale response.
 
     Return False if all are down. Raises Unavailable if none catches up."""
-    for look, delay in enumerate(ctx.delays(MAX_WAIT)):
-        await ctx.pause(delay)
+    for look, delay in enumerate(waits.delays(ctx, MAX_WAIT)):
+        await waits.pause(ctx, delay)
         if not (nodes := [node for node in map(ctx.record.nodes.get, servers) if node and node.is_up]):
             return False
         for node in [node for node in nodes if node.is_trusted] or nodes:
@@ -426,10 +427,10 @@ async def _wait_for_height(ctx: RoutingContext, server: str, others: Collection[
     """Wait until a server is as high as the `others` are now. Raises Unavailable if that takes too long."""
     # Find the highest head among the other nodes. For a node that does not respond, use the newest block that the
     # client has seen: the node may have returned that block just before it died.
-    newest = max([(await ctx.ask(each)).height or ctx.record.height for each in others])
-    for delay in ctx.delays(MAX_WAIT):
-        await ctx.pause(delay)
-        if (height := (await ctx.ask(server)).height) is None:
+    newest = max([(await probing.ask(ctx, each)).height or ctx.record.height for each in others])
+    for delay in waits.delays(ctx, MAX_WAIT):
+        await waits.pause(ctx, delay)
+        if (height := (await probing.ask(ctx, server)).height) is None:
             break
         if height >= newest:
             return

@@ -13,7 +13,7 @@ from nodegate.haproxy.contract.decision import ANY_BLOCK, BatchCall
 from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.model.call_stats import RetryReason
 from nodegate.relay.known_calls import block_of
-from nodegate.relay.routing import lookups, steps
+from nodegate.relay.routing import lookups, probing, steps
 from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.steps import Step
 
@@ -59,7 +59,7 @@ async def _is_on_branch_of(ctx: RoutingContext, witness: str) -> bool:
     archive = ctx.referral.server
     # Ask the archive node for its head, and the up-to-date node for its block at that height. From the two hashes, the
     # guard learns whether both nodes are on the same fork.
-    height = (await ctx.ask(archive)).height
-    if height is None or (await ctx.ask(witness, height)).height != height:
+    height = (await probing.ask(ctx, archive)).height
+    if height is None or (await probing.ask(ctx, witness, height)).height != height:
         return False
     return all(ctx.record.nodes[server].is_on_newest_branch for server in (archive, witness))

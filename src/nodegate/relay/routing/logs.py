@@ -21,10 +21,11 @@ from nodegate.haproxy.contract.limits import MAX_INDEXING_BLOCKS
 from nodegate.model.call_stats import RetryReason
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sending.sender import parse_heights
-from nodegate.relay.routing import faults, floors
+from nodegate.relay.routing import faults, floors, probing, snapshots, waits
 from nodegate.relay.routing.blocks import lane_nodes
-from nodegate.relay.routing.context import MAX_REMEMBERED, MAX_WAIT, LogCheck, RoutingContext, Unavailable
+from nodegate.relay.routing.context import MAX_WAIT, RoutingContext, Unavailable
 from nodegate.relay.routing.index_states import IndexState, NodeIndex
+from nodegate.relay.routing.recent import MAX_REMEMBERED, LogCheck
 
 NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
 
@@ -102,9 +103,9 @@ async def await_logs(ctx: RoutingContext) -> None:
     if (last := _last_block(ctx)) is None:
         return
     block, end = last
-    await ctx.find_own_node()
-    for look, delay in enumerate(ctx.delays(MAX_WAIT, shortest=MIN_DELAY)):
-        await ctx.pause(delay)
+    await probing.find_own_node(ctx)
+    for look, delay in enumerate(waits.delays(ctx, MAX_WAIT, shortest=MIN_DELAY)):
+        await waits.pause(ctx, delay)
         if (awaited := await _route(ctx, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
             return
         block = awaited
@@ -243,7 +244,9 @@ async def _check(
     last = checks.get(tuple(servers))
     if last and _is_about(last, block) and not _has_late_nodes(ctx):
         is_recent = ctx.gateway.now() - last.at < _reuse_seconds(ctx, block, end, last.states)
-        if is_recent and not (block == LATEST and await ctx.any_node_has(_newest(last.states) + 1)):
+        if is_recent and not (
+            block == LATEST and await snapshots.any_node_has(ctx, _newest(last.states) + 1)
+        ):
             return last.states
     if (fresh := await _states(ctx, block, servers)) is not None:
         if len(checks) >= MAX_REMEMBERED:
@@ -372,7 +375,7 @@ async def _gap_since(ctx: RoutingContext, check: Check, index: NodeIndex) -> Adv
     # Before the attempt, the node had indexed the logs of the block at this height. Fetch that block again: if its hash
     # has changed, a reorg has happened, and the call is retried. The guard also learns from this probe which fork the
     # node is on, which it cannot read from a very long response.
-    body = (await ctx.ask(server, index.height, NODE_TIMEOUT)).body
+    body = (await probing.ask(ctx, server, index.height, NODE_TIMEOUT)).body
     is_same_block = not _has_late_nodes(ctx) if body is None else index.hash.lower().encode() in body.lower()
     return None if is_same_block else Advice()
 

@@ -13,7 +13,7 @@ from nodegate.model.call_stats import CallOutcome, RetryReason
 from nodegate.model.lanes import HEAVY_LANE
 from nodegate.relay.known_calls import TRANSACTION_LOOKUPS, block_of, is_miss
 from nodegate.relay.requests.results.gaps import NO_HISTORY
-from nodegate.relay.routing import history, lookups, steps
+from nodegate.relay.routing import history, lookups, probing, steps
 from nodegate.relay.routing.context import MAX_WAIT, RoutingContext
 from nodegate.relay.routing.ports import NodeRequest, Response
 from nodegate.relay.routing.probes import form_headers
@@ -39,7 +39,7 @@ async def search(ctx: RoutingContext) -> Instruction | None:
     for server in members.servers_of(members.longer_indexes):
         # Send the lookup as the relay's own read, so that it bypasses monotonic reads. A client's request would wait
         # for the node to catch up, which is unnecessary for an old transaction.
-        response = await ctx.read({SERVER: server}, request, MAX_WAIT)
+        response = await probing.read(ctx, {SERVER: server}, request, MAX_WAIT)
         if response is not None and _is_valid(ctx, response):
             return await _decide(ctx, response)
     return steps.refuse(NO_HISTORY)

@@ -15,11 +15,12 @@ from nodegate.haproxy.contract.referrals import Flag, Instruction
 from nodegate.model import BlockRef
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
-from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import MAX_WAIT, SHORT_WAIT, RoutingContext
+from nodegate.relay.routing import faults, floors, probing, steps, waits
+from nodegate.relay.routing.context import MAX_WAIT, RoutingContext
 from nodegate.relay.routing.ports import Response
 from nodegate.relay.routing.record import Node
 from nodegate.relay.routing.steps import Step
+from nodegate.relay.routing.waits import SHORT_WAIT
 
 UNDECIDED = "the nodes disagree on what you have asked for, try again soon"
 TOO_LARGE = "only another node has this block yet, and its response is too long for a retry, try again soon"
@@ -127,7 +128,7 @@ async def _replace_if_better(ctx: RoutingContext, node: Node) -> Instruction | N
     # Ask the other node for its head before fetching its response. Unless the guard knows that the node has a receipt's
     # block, it takes the receipt for a preconfirmation, which might not count as a better result.
     if ctx.referral.is_usable:
-        await ctx.ask(node.server)
+        await probing.ask(ctx, node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
     ctx.discard(RetryReason.BEHIND)
     response = await steps.execute(ctx, advice)
@@ -168,7 +169,7 @@ def has_found_more(ctx: RoutingContext) -> bool:
 async def has_block(ctx: RoutingContext, server: str, block: BlockRef) -> bool | None:
     """Ask `server` for its block at the height of `block`, and return whether the two hashes match. Return None if the
     server returns no block at that height."""
-    own = await ctx.ask(server, block.height)
+    own = await probing.ask(ctx, server, block.height)
     if own.height != block.height or own.body is None:
         return None
     return block.hash.encode() in own.body.lower()
@@ -187,8 +188,8 @@ async def settle_branches(ctx: RoutingContext, *, may_be_pruned: bool = False) -
     finder = ctx.referral.server
     again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
     is_first = Attempt(finder, RetryReason.OLDER, ctx.found) not in ctx.attempts
-    for delay in ctx.delays(MAX_WAIT if may_be_pruned else SHORT_WAIT):
-        await ctx.pause(delay)
+    for delay in waits.delays(ctx, MAX_WAIT if may_be_pruned else SHORT_WAIT):
+        await waits.pause(ctx, delay)
         await floors.close_reads(ctx, finder)
         found = await _position(ctx, finder)
         ctx.ticket = ctx.record.ticket
@@ -210,6 +211,6 @@ async def settle_branches(ctx: RoutingContext, *, may_be_pruned: bool = False) -
 async def _position(ctx: RoutingContext, server: str) -> tuple[int, bool] | None:
     """Probe a node, and return its height and whether it is on the newest fork that the guard knows; None if it does
     not respond."""
-    if (height := (await ctx.ask(server)).height) is None:
+    if (height := (await probing.ask(ctx, server)).height) is None:
         return None
     return height, ctx.record.nodes[server].is_on_newest_branch

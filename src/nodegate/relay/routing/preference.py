@@ -15,9 +15,11 @@ from nodegate.haproxy.contract.attempts import Advice, Preference, parse_advice
 from nodegate.haproxy.contract.referrals import Action, Cause, Flag, Instruction
 from nodegate.model.call_stats import RetryReason
 from nodegate.relay.requests.sending.acceptance import declined_as
-from nodegate.relay.routing import faults, floors, steps
-from nodegate.relay.routing.context import HURRIED_WAIT, PROBE_INTERVAL, SHORT_WAIT, OwnNode, RoutingContext
+from nodegate.relay.routing import faults, floors, probing, snapshots, steps, waits
+from nodegate.relay.routing.context import OwnNode, RoutingContext
+from nodegate.relay.routing.recent import PROBE_INTERVAL
 from nodegate.relay.routing.record import Node
+from nodegate.relay.routing.waits import HURRIED_WAIT, SHORT_WAIT
 
 CATCH_UP_WAIT = 1.4
 """Seconds that a `prefer_trusted` call waits for a trusted node to get the client's floor. This matches how long other
@@ -77,14 +79,14 @@ async def _to_trusted(ctx: RoutingContext, server: str) -> Instruction | None:
     await floors.close_reads(ctx, server)
     # The client may keep seeing newer blocks at its sticky node, so a trusted node might never reach a moving target.
     height = ctx.record.height
-    for delay in ctx.delays(CATCH_UP_WAIT, shortest=PROBE_INTERVAL) if height else ():
-        await ctx.pause(delay)
+    for delay in waits.delays(ctx, CATCH_UP_WAIT, shortest=PROBE_INTERVAL) if height else ():
+        await waits.pause(ctx, delay)
         node = ctx.record.nodes.get(server)
         if (
             not node
             or node.has_floor
             or not node.is_reachable
-            or ((await ctx.ask(server)).height or 0) >= height
+            or ((await probing.ask(ctx, server)).height or 0) >= height
         ):
             break
     ctx.ticket = ctx.record.ticket
@@ -159,9 +161,9 @@ def _count_failures(ctx: RoutingContext) -> int:
 
 async def _find_own(ctx: RoutingContext) -> OwnNode | None:
     """Find the client's sticky node, and add it to the record. In a large pool, HAProxy lists only a few nodes."""
-    if own := await ctx.balanced_node():
+    if own := await probing.balanced_node(ctx):
         ctx.own = own
-        await ctx.refresh()
+        await snapshots.refresh(ctx)
     return own
 
 
@@ -175,10 +177,12 @@ async def _catch_up(ctx: RoutingContext, own: OwnNode, *, is_spreading: bool) ->
     if node is None or not node.is_up:
         return
     if is_spreading:
-        await ctx.pause(CATCH_UP_WAIT)
+        await waits.pause(ctx, CATCH_UP_WAIT)
     if node.server not in ctx.members:
         ctx.members = {**ctx.members, node.server: replace(node, flags=node.flags + Flag.BALANCED)}
-    for delay in ctx.delays(HURRIED_WAIT if ctx.referral.is_hurried else SHORT_WAIT, shortest=PROBE_INTERVAL):
-        await ctx.pause(delay)
+    for delay in waits.delays(
+        ctx, HURRIED_WAIT if ctx.referral.is_hurried else SHORT_WAIT, shortest=PROBE_INTERVAL
+    ):
+        await waits.pause(ctx, delay)
         if await floors.renew_ticket(ctx, own.server):
             return

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from nodegate.haproxy.contract.attempts import parse_advice
 from nodegate.model.call_stats import RetryReason
-from nodegate.relay.routing import blocks, faults, floors, history, logs
+from nodegate.relay.routing import blocks, faults, floors, history, logs, probing
 from nodegate.relay.routing.context import RoutingContext, Unavailable
 
 MIN_TRANSPORT_ATTEMPTS = 3
@@ -74,7 +74,7 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
         return
     if ctx.record.text.has_third_parties:
         if floors.home_of(ctx) is None:
-            await ctx.find_own_node()
+            await probing.find_own_node(ctx)
         # If the lane has only third parties, none of them the client's sticky node, there is no node to wait for. Load
         # balancing picks one, and the guard checks afterwards that its response is not stale.
         if not floors.usable_nodes(ctx):
@@ -104,7 +104,7 @@ async def _route_repeat(ctx: RoutingContext) -> None:
     has_discarded = faults.has_discarded_response(ctx.attempts)
     if not has_discarded:
         # Look up the client's sticky node again: if it has died, the next node on the hash ring has taken its place.
-        await ctx.find_own_node()
+        await probing.find_own_node(ctx)
     if (server := await _with_floor_elsewhere(ctx)) and ctx.can_serve(server):
         ctx.next_server = server
         return

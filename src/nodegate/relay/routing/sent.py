@@ -16,10 +16,12 @@ from nodegate.haproxy.contract.referrals import Instruction
 from nodegate.model.call_stats import RetryReason
 from nodegate.relay.jsonrpc import encode_call
 from nodegate.relay.requests.results.gaps import Query, ResponseKind, argument
-from nodegate.relay.routing import faults, steps
-from nodegate.relay.routing.context import PROBE_INTERVAL, PROBE_TIMEOUT, RoutingContext
+from nodegate.relay.routing import faults, steps, waits
+from nodegate.relay.routing.context import RoutingContext
 from nodegate.relay.routing.ports import NodeRequest
 from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.probing import PROBE_TIMEOUT
+from nodegate.relay.routing.recent import PROBE_INTERVAL
 
 WAIT = 3.0
 """Seconds to wait for the transaction. An IOTA node needs up to one."""
@@ -44,8 +46,8 @@ async def await_known(ctx: RoutingContext, lacking: str) -> str:
     ahead = [node.server for node in others if str(node.id) in ctx.referral.alternatives.split()]
     oldest = sorted((node.server for node in others), key=lambda server: ctx.holdings_of(server).ranks)
     servers = list(dict.fromkeys([lacking, *ahead[:1], *oldest[:1]]))
-    for delay in ctx.delays(WAIT, shortest=PROBE_INTERVAL):
-        await ctx.pause(delay)
+    for delay in waits.delays(ctx, WAIT, shortest=PROBE_INTERVAL):
+        await waits.pause(ctx, delay)
         are_known = await asyncio.gather(*(_is_known(ctx, query, server) for server in servers))
         if any(are_known):
             return next(compress(servers, are_known))

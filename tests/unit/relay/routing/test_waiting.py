@@ -10,8 +10,10 @@ from nodegate.haproxy.contract.referrals import Action, Cause
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.model.holdings import Holdings
 from nodegate.relay.members import Members
-from nodegate.relay.routing.context import LOOK_DELAYS, MAX_WAIT, PROBE_TIMEOUT, SHORT_WAIT
+from nodegate.relay.routing.context import MAX_WAIT
 from nodegate.relay.routing.logs import NOT_INDEXED
+from nodegate.relay.routing.probing import PROBE_TIMEOUT
+from nodegate.relay.routing.waits import LOOK_DELAYS, SHORT_WAIT
 from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
 
 LOGS = {"logs_method": "eth_getLogs"}

@@ -20,8 +20,8 @@ from nodegate.model.holdings import HISTORY, nodes_with_more
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes, server_headers
 from nodegate.relay.http.messages import encode
 from nodegate.relay.members import Members
-from nodegate.relay.routing.context import HeadsRound
 from nodegate.relay.routing.heads import HEAD_TIMEOUT, MAX_ASKED
+from nodegate.relay.routing.recent import HeadsRound
 
 T = TypeVar("T")
 
