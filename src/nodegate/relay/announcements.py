@@ -31,8 +31,8 @@ overloaded HAProxy must learn of the block before they do."""
 def sessions_of(headers: Mapping[str, str]) -> str:
     """Return a client's identities for monotonic reads: its address and, after a space, its API key if it has one.
 
-    HAProxy remembers the newest block that a client has seen under one of the two. The relay cannot know which, so it
-    reports new blocks for both."""
+    HAProxy remembers a client's floor under one of the two. The relay cannot know which, so it reports new blocks for
+    both."""
     client_id = headers[CLIENT_NETWORK]
     if is_key_client(client_id):
         return f"{headers[CLIENT]} {without_address(client_id)}"

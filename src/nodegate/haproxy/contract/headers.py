@@ -77,7 +77,7 @@ REORG = "x-nodegate-reorg"
 that were announced earlier."""
 
 FLOOR = "x-nodegate-floor"
-"""To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
+"""To the relay: the client's floor; 0 or empty if none."""
 
 LOG_INDEX = "x-nodegate-log-index"
 """To the relay's main process: asks whether some servers have indexed the logs of a block. The value is

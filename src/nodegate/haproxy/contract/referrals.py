@@ -89,8 +89,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
     """The guard's snapshot of a pool's nodes and of one client (the *record*), unparsed, as `record.lua` writes it."""
 
     floor: str = ""
-    """The guard's monotonic-read state: the newest block that the client has seen, and a line per node that says
-    whether it has that block (`writeState` in `guard/routing/monotonic.zig`). Empty if monotonic reads do not apply."""
+    """The guard's monotonic-read state: the client's floor, and a line per node that says whether it has that block
+    (`writeState` in `guard/routing/monotonic.zig`). Empty if monotonic reads do not apply."""
     by_block: str = ""
     """Which nodes have the block that the request requires, as a line `ID PREFERRED HAS_BLOCK SERVER` per node. A node
     is preferred unless it is a backup or deprioritised. See `luaNodesByBlock` in `guard/routing/block_routing.zig`."""
@@ -106,9 +106,9 @@ class RecordText(Struct, frozen=True, kw_only=True):
     home_id: int = 0
     has_third_parties: bool = False
     is_floor_unconfirmed: bool = False
-    """True if the pool has third parties, and the newest block that the client has seen may not exist."""
+    """True if the pool has third parties, and the client's floor may not exist."""
     seen: int = 0
-    """The newest block that the client is known to have seen, if the request reads logs."""
+    """The client's floor, if the request reads logs."""
     has_late_nodes: bool = False
     """True if a trusted node of the pool was seen to have a block before it had indexed all of the block's logs."""
     learned: int | None = None
@@ -283,9 +283,9 @@ class RecordQuery(Struct, frozen=True, kw_only=True):
     """The servers that the snapshot must include even in a large pool, separated by spaces."""
     logs_method: str = ""
     release: bool = False
-    """Asks the guard to relax monotonic reads by one step, because no node has the newest block that the client has
-    seen. The guard first ignores that block's hash, then accepts the highest available block, then any (`Floor.release`
-    in `guard/chain/floors.zig`)."""
+    """Asks the guard to relax monotonic reads by one step, because no node has the client's floor. The guard first
+    ignores that block's hash, then accepts the highest available block, then any (`Floor.release` in
+    `guard/chain/floors.zig`)."""
     unreachable: str = ""
     """The name of a server that has not responded to the relay's probe."""
     learn: str = ""

@@ -339,8 +339,7 @@ class Var(StrEnum):
 
     # Monotonic reads (`monotonic`).
     FLOOR = "txn.floor"
-    """The guard's note of the newest block that the client had seen when the request arrived (`Ticket` in
-    `guard/routing/monotonic.zig`)."""
+    """The guard's note of the client's floor when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)."""
     FORMER_FLOOR = "txn.former_floor"
     """A copy of the monotonic-read state (`FLOOR`) from before a retry. If HAProxy turns out to have no retry left, the
     discarded response is checked again with this copy."""

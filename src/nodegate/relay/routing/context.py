@@ -68,8 +68,8 @@ class RoutingContext:
         nodes of the primary tier come before the other candidates for a retry."""
         self.attempts = list(parse_attempts(referral.tried))
         self.ticket = referral.ticket
-        """The guard's state for monotonic reads: chiefly the newest block that the client had seen when the attempt
-        began. The guard rejects a response from a node that lacked that block."""
+        """The guard's state for monotonic reads: chiefly the client's floor when the attempt began. The guard rejects a
+        response from a node that lacked that block."""
         self.next_server = "" if referral.ahead == "?" else referral.ahead
         """The server chosen for the next attempt; "" leaves the choice to load balancing."""
         self.indexed = referral.indexed

@@ -129,9 +129,9 @@ async def _after_lookup(ctx: RoutingContext) -> Instruction | None:
     # exception: they are looked up at the node that received them, which the guard knows.
     if referral.may_be_old and history.is_left_to_executor(ctx) and not is_error(ctx.text):
         return None
-    # Check whether the responding node lacks the newest block that the client has seen. If so, its "not found" is
-    # treated as stale, so that the retry waits for a node with that block. An ordinary retry after a "not found" does
-    # not wait, and could return another stale result unnoticed.
+    # Check whether the responding node lacks the client's floor. If so, its "not found" is treated as stale, so that
+    # the retry waits for a node with that block. An ordinary retry after a "not found" does not wait, and could return
+    # another stale result unnoticed.
     lacks_floor = any(node.server == referral.server and not node.has_floor for node in ctx.record.by_floor)
     has_asked_highest = referral.needs_heads and not is_first_miss and heads.covers_pool(ctx)
     is_open = referral.lacks_old_item or not (has_asked_highest and referral.may_be_old)
@@ -202,11 +202,11 @@ async def _after_older(ctx: RoutingContext) -> Instruction:
 
 
 async def _retry_at_floor(ctx: RoutingContext) -> Instruction:
-    """Retry the request at a node that has the newest block that the client has seen, or refuse it."""
+    """Retry the request at a node that has the client's floor, or refuse it."""
     referral = ctx.referral
     if ctx.unindexed and floors.best_node(ctx) is None:
         # Retry without naming a node, so that the relay checks afresh which nodes have indexed the requested logs. The
-        # only nodes with the newest block that the client has seen may be those that the previous check excluded.
+        # only nodes with the client's floor may be those that the previous check excluded.
         return await steps.take(ctx, Step(RetryReason.OLDER, refusal=floors.no_floor(ctx)))
     node = await floors.await_floor(ctx, HURRIED_WAIT if referral.is_hurried else MAX_WAIT)
     if node is None:

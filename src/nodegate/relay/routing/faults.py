@@ -1,8 +1,8 @@
 """Policy: after a node's fault, which node gets the request next, and whether any does.
 
 For example, node A responds to `eth_getBalance` with "missing trie node". B and C have not been tried, and only C is
-known to have the newest block that the client has seen, so C gets the call. If C fails in the same way, B gets it.
-After three such nodes the client gets the error, because the call is then more likely at fault than the nodes."""
+known to have the client's floor, so C gets the call. If C fails in the same way, B gets it. After three such nodes the
+client gets the error, because the call is then more likely at fault than the nodes."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def candidates(
     ctx: RoutingContext, *, may_return: bool = False, takes_third_party: bool = False
 ) -> list[Node]:
     """List the candidates for a retry: the untried nodes that load balancing may choose and that can serve the request.
-    Those with the newest block that the client has seen come first.
+    Those with the client's floor come first.
 
     - `may_return`: also include tried nodes whose responses were discarded only because they lagged behind.
     - `takes_third_party`: also include all third parties."""

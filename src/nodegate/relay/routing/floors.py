@@ -27,18 +27,17 @@ MAX_ASKS = 3
 """Maximum number of nodes to probe in one poll."""
 
 CLOSE_ROUNDS = 2
-"""The most rounds of asking a client's recent nodes for their heads, to find the newest block that the client may have
-seen. A second round is needed if the first reveals a reorg, or a newer block that changes the choice of node."""
+"""The most rounds of asking a client's recent nodes for their heads, to find the client's floor. A second round is
+needed if the first reveals a reorg, or a newer block that changes the choice of node."""
 
 RELEASE_STEPS = 3
-"""Number of steps in which the guard relaxes monotonic reads if no node has the newest block that the client has seen:
-it ignores that block's hash. Only if the height is in doubt too, it then accepts the highest available block, and then
-any. See `Floor.release` in floors.zig."""
+"""Number of steps in which the guard relaxes monotonic reads if no node has the client's floor: it ignores that block's
+hash. Only if the height is in doubt too, it then accepts the highest available block, and then any. See `Floor.release`
+in floors.zig."""
 
 _PATIENT_LOOKS = 2
-"""The number of initial polls that ask nodes only for the newest block that the client has seen, while a request waits
-for that block. Later polls also ask for the nodes' heads, and may accept an older block, in case the client's block was
-orphaned."""
+"""The number of initial polls that ask nodes only for the client's floor, while a request waits for that block. Later
+polls also ask for the nodes' heads, and may accept an older block, in case the client's block was orphaned."""
 
 
 def no_floor(ctx: RoutingContext) -> str:
@@ -74,7 +73,7 @@ def has_working_node(ctx: RoutingContext) -> bool:
 
 
 def best_node(ctx: RoutingContext) -> Node | None:
-    """Choose a node that has the newest block that the client has seen; None if none has it.
+    """Choose a node that has the client's floor; None if none has it.
 
     The client's sticky node comes first, then one that it has just read from, then one that is neither a backup nor
     deprioritised. A node that has failed the request comes last."""
@@ -102,8 +101,7 @@ async def close_reads(ctx: RoutingContext, chosen: str = "") -> bool:
 
 
 async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
-    """Return the `servers` that have the newest block that the client has seen. If none is known to have it, probe a
-    few first."""
+    """Return the `servers` that have the client's floor. If none is known to have it, probe a few first."""
     if not ctx.ticket:
         return list(servers)
 
@@ -124,7 +122,7 @@ async def with_floor(ctx: RoutingContext, servers: Sequence[str]) -> list[str]:
 
 async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
     """Prepare an attempt at `server` by refreshing `ctx.ticket`, the monotonic-read state against which the guard will
-    check the response. Return True if the server has the newest block that the client has seen."""
+    check the response. Return True if the server has the client's floor."""
     # Any server will do if there are no nodes to compare: monotonic reads do not apply to the request, or the guard
     # knows no heights for the pool.
     if not usable_nodes(ctx):
@@ -135,8 +133,8 @@ async def renew_ticket(ctx: RoutingContext, server: str) -> bool:
 
 
 async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | None:
-    """Wait up to `seconds` for a node that has the newest block that the client has seen, and return it; None if no
-    node catches up. Also refresh the request's monotonic-read state, `ctx.ticket`.
+    """Wait up to `seconds` for a node that has the client's floor, and return it; None if no node catches up. Also
+    refresh the request's monotonic-read state, `ctx.ticket`.
 
     During the first two seconds, the guard may settle for an older block if no node has the client's block. After two
     seconds:
@@ -153,8 +151,8 @@ async def await_floor(ctx: RoutingContext, seconds: float = MAX_WAIT) -> Node | 
         await waits.pause(ctx, delay)
         is_overdue = ctx.gateway.now() >= short_end
         needs_home = not is_overdue and _needs_home(ctx)
-        # Later polls alternate between asking for the newest block that the client has seen and for the head. If that
-        # block was orphaned, no node will return it, and only a higher head proves that a node has passed it.
+        # Later polls alternate between asking for the client's floor and for the head. If that block was orphaned, no
+        # node will return it, and only a higher head proves that a node has passed it.
         asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
         if look == _PATIENT_LOOKS and node is None and _may_have_left_third_party(ctx) and not ctx.invited:
             balanced = await probing.balanced_node(ctx)
@@ -200,8 +198,8 @@ def _is_final(ctx: RoutingContext, node: Node, *, needs_home: bool) -> bool:
 
 
 def _servers_to_ask(ctx: RoutingContext, look: int, *, only_preferred: bool) -> list[str]:
-    """Choose the servers to probe for the newest block that the client has seen, in poll number `look` of a wait.
-    Servers that are known to have that block are skipped, and the list is empty if the client's sticky node has it.
+    """Choose the servers to probe for the client's floor, in poll number `look` of a wait. Servers that are known to
+    have that block are skipped, and the list is empty if the client's sticky node has it.
 
     With `only_preferred`, only the sticky node is probed. If the client has none, only nodes that are neither backups
     nor deprioritised are probed."""
@@ -227,14 +225,14 @@ def _is_futile_to_ask(ctx: RoutingContext, home: Node) -> bool:
 
 
 def _holders(ctx: RoutingContext) -> list[Node]:
-    """The nodes that have the newest block that the client has seen, and are not known to be dead."""
+    """The nodes that have the client's floor, and are not known to be dead."""
     return [node for node in ctx.record.by_floor if node.has_floor and node.is_reachable]
 
 
 def _absent_holders(ctx: RoutingContext) -> list[str]:
-    """List the servers that have the newest block that the client has seen, but that HAProxy has marked as down. The
-    caller probes them, because the guard keeps requiring that block until it knows that all nodes with it are dead. If
-    too many nodes have the block to probe them all at once, return an empty list."""
+    """List the servers that have the client's floor, but that HAProxy has marked as down. The caller probes them,
+    because the guard keeps requiring that block until it knows that all nodes with it are dead. If too many nodes have
+    the block to probe them all at once, return an empty list."""
     holders = _holders(ctx)
     return [node.server for node in holders if not node.is_up] if len(holders) <= MAX_ASKS else []
 
@@ -250,10 +248,9 @@ async def _probe_all(ctx: RoutingContext, servers: Sequence[str], height: int | 
 
 async def _best_after_closing(ctx: RoutingContext) -> Node | None:
     node = best_node(ctx)
-    # The nodes that recently served the client are asked for their heads next, to find the newest block that the client
-    # may have seen. The node chosen for this request is normally skipped, because it cannot be behind its own
-    # responses. It is asked too if load balancing may pick another node: when the client has no sticky node, and all
-    # nodes have caught up.
+    # The nodes that recently served the client are asked for their heads next, to find the client's floor. The node
+    # chosen for this request is normally skipped, because it cannot be behind its own responses. It is asked too if
+    # load balancing may pick another node: when the client has no sticky node, and all nodes have caught up.
     is_balanced = home_of(ctx) is None and all_have_floor(ctx)
     for _ in range(CLOSE_ROUNDS):
         if not await close_reads(ctx, node.server if node and not is_balanced else ""):
@@ -263,14 +260,14 @@ async def _best_after_closing(ctx: RoutingContext) -> Node | None:
 
 
 async def _best_after_release(ctx: RoutingContext, *, is_early: bool, is_overdue: bool) -> Node | None:
-    """Choose a node although none has the newest block that the client has seen, by having the guard relax that
-    requirement step by step. Return None if the request must keep waiting for the block, or no node qualifies.
+    """Choose a node although none has the client's floor, by having the guard relax that requirement step by step.
+    Return None if the request must keep waiting for the block, or no node qualifies.
 
     - `is_early`: relax the requirement if the client saw the block more than a few seconds ago.
     - `is_overdue`: relax the requirement if the block is unconfirmed, and may be a third party's invention."""
-    # Keep requiring the newest block that the client has seen if a trusted node has it, and is unusable only because it
-    # lacks an optional index that this method needs. Relaxing the requirement would allow stale results for all of the
-    # client's other calls.
+    # Keep requiring the client's floor if a trusted node has it, and is unusable only because it lacks an optional
+    # index that this method needs. Relaxing the requirement would allow stale results for all of the client's other
+    # calls.
     if any(node.is_up and node.is_trusted and ctx.lacks_state(node.server) for node in _holders(ctx)):
         return None
     for _ in range(RELEASE_STEPS):

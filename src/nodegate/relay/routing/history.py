@@ -387,8 +387,8 @@ async def _choose(ctx: RoutingContext, need: Need, asked: Collection[str]) -> bo
 
 async def go_to(ctx: RoutingContext, *servers: str) -> bool:
     """Route a call for old data to one of `servers`, which keep that data, by setting `ctx.next_server`. If new blocks
-    can affect the result, first wait until one of them has the newest block that the client has seen: no other node
-    could take the retry of a stale response.
+    can affect the result, first wait until one of them has the client's floor: no other node could take the retry of a
+    stale response.
 
     Return False if all are down. Raises Unavailable if none catches up."""
     for look, delay in enumerate(waits.delays(ctx, MAX_WAIT)):
@@ -425,8 +425,8 @@ async def _read(ctx: RoutingContext, server: str, call: bytes) -> bytes:
 
 async def _wait_for_height(ctx: RoutingContext, server: str, others: Collection[str]) -> None:
     """Wait until a server is as high as the `others` are now. Raises Unavailable if that takes too long."""
-    # Find the highest head among the other nodes. For a node that does not respond, use the newest block that the
-    # client has seen: the node may have returned that block just before it died.
+    # Find the highest head among the other nodes. For a node that does not respond, use the client's floor: the node
+    # may have returned that block just before it died.
     newest = max([(await probing.ask(ctx, each)).height or ctx.record.height for each in others])
     for delay in waits.delays(ctx, MAX_WAIT):
         await waits.pause(ctx, delay)

@@ -34,8 +34,8 @@ async def review(ctx: RoutingContext) -> Instruction | None:
     if not lookups.has_found_more(ctx):
         return None
     if witness and len(calls) > 1:
-        # Retry the batch at the pruned node that has the newest block that the client has seen, so that recent results
-        # are up to date. Each call that this node cannot serve is then repeated alone.
+        # Retry the batch at the pruned node that has the client's floor, so that recent results are up to date. Each
+        # call that this node cannot serve is then repeated alone.
         return await steps.take_in_executor(ctx, Step(RetryReason.BEHIND, Advice(witness), lookups.UNDECIDED))
     block = block_of(ctx.text)
     has_block = await lookups.has_block(ctx, witness, block) if witness and block else None
@@ -48,7 +48,7 @@ async def review(ctx: RoutingContext) -> Instruction | None:
 
 def _needs_no_new_block(ctx: RoutingContext, calls: Sequence[BatchCall], witness: str) -> bool:
     """True if newer blocks cannot change the response: all calls are lookups by hash, and the server `witness` has
-    found none of the items although it has the newest block that the client has seen."""
+    found none of the items although it has the client's floor."""
     allowed = [call.decision.allowed for call in calls]
     if not allowed or any(each is None or each.newest_block != ANY_BLOCK for each in allowed):
         return False

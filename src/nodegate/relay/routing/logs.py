@@ -172,8 +172,8 @@ async def _route(ctx: RoutingContext, block: str, end: str, *, takes_any: bool) 
 
 async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
     """Try to route a call for logs to a distant node that was too slow to respond when all nodes were asked whether
-    they have indexed the logs. Ask that node again. If it has the logs and the newest block that the client has seen,
-    set `ctx.next_server` to it and return True."""
+    they have indexed the logs. Ask that node again. If it has the logs and the client's floor, set `ctx.next_server` to
+    it and return True."""
     slow = (server for server, index in check.states.items() if index.state is IndexState.SLOW)
     distant = [server for server in slow if server in ctx.distant]
     servers = await floors.with_floor(ctx, distant) if distant else []
@@ -186,8 +186,8 @@ async def _goes_to_straggler(ctx: RoutingContext, check: Check) -> bool:
 def _servers_to_check(ctx: RoutingContext, *, takes_any: bool) -> list[str]:
     """List the servers to ask whether they have indexed the requested logs. Backups and deprioritised nodes are
     normally left out. They are included with `takes_any`, which is set once the other nodes have kept the request
-    waiting. One that the request was already routed to is included too, because it may be the only node with the newest
-    block that the client has seen."""
+    waiting. One that the request was already routed to is included too, because it may be the only node with the
+    client's floor."""
     chosen = {ctx.next_server, *ctx.discarded_as(RetryReason.OLDER)}
     preferred = [node.server for node in lane_nodes(ctx)]
     others = (node.server for node in lane_nodes(ctx, takes_any=True) if node.server not in preferred)

@@ -176,8 +176,8 @@ async def has_block(ctx: RoutingContext, server: str, block: BlockRef) -> bool |
 
 
 async def settle_branches(ctx: RoutingContext, *, may_be_pruned: bool = False) -> Instruction:
-    """Decide what to do if only one node has found the requested item, and that node lacks the newest block that the
-    client has seen. It may be on another fork.
+    """Decide what to do if only one node has found the requested item, and that node lacks the client's floor. It may
+    be on another fork.
 
     The relay compares it with a node that has the client's block. If the node with the item is on the newer fork, it
     serves the request. If it is on the older fork, the item is orphaned, and the other node serves the request. While

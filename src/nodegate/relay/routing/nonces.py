@@ -2,7 +2,7 @@
 returning the greater nonce.
 
 Neither node suffices alone. Only the sticky node is sure to know the client's pending transactions, but it may lack
-transactions in the newest block that the client has seen.
+transactions in the client's floor.
 
 For example, a wallet sends the transaction with nonce 7 to node A, and gets its receipt in block 100 from node B. A has
 only block 98 and keeps no mempool, so it still returns 7 at `pending`. B returns 8, which the wallet gets.
@@ -38,8 +38,8 @@ def is_pending_nonce(ctx: RoutingContext) -> bool:
 
 
 async def take_greater(ctx: RoutingContext, server: str) -> Instruction:
-    """Handle a pending nonce from a lagging node: also fetch it from `server`, which has the newest block that the
-    client has seen, and give the client the greater nonce.
+    """Handle a pending nonce from a lagging node: also fetch it from `server`, which has the client's floor, and give
+    the client the greater nonce.
 
     If the request is a batch too large for HAProxy to keep a copy, it cannot be resent from here and gets an error. The
     relay's handler for large batches then retries it in smaller parts."""

@@ -20,7 +20,7 @@ class Node(Struct, frozen=True, kw_only=True):
     is_preferred: bool = False
     """True if the node is neither a backup nor deprioritised."""
     has_floor: bool = False
-    """True if the node is known to have the newest block that the client has seen."""
+    """True if the node is known to have the client's floor."""
     is_open: bool = False
     """True if this node has sent the client a response that names no block, such as a balance, and the guard does not
     know yet how high the node was then."""
@@ -47,15 +47,14 @@ class Record(Struct, frozen=True, kw_only=True):
     text: RecordText
     nodes: Mapping[str, Node]
     by_floor: tuple[Node, ...]
-    """The candidate nodes for monotonic reads, each marked with whether it has the newest block that the client has
-    seen."""
+    """The candidate nodes for monotonic reads, each marked with whether it has the client's floor."""
     by_block: tuple[Node, ...]
     """The candidate nodes for a request that needs a certain block or its logs, including those that lack the block."""
     ticket: str = ""
     """The guard's current monotonic-read state for the client, as a string. HAProxy keeps it with an attempt that
     starts now, to check that the response is not stale."""
     height: int = 0
-    """The height of the newest block that the client has seen."""
+    """The height of the client's floor."""
     is_held: bool = False
     """True for a few seconds after the client has seen its newest block. Meanwhile the guard insists on a node with
     that block."""

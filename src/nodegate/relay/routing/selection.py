@@ -84,8 +84,8 @@ async def _route_by_floor(ctx: RoutingContext) -> None:
     if not floors.usable_nodes(ctx):
         return
     if node is None:
-        # No node has the newest block that the client has seen. Send a write anyway: it may not depend on that block,
-        # so a lagging node is better than an error.
+        # No node has the client's floor. Send a write anyway: it may not depend on that block, so a lagging node is
+        # better than an error.
         if ctx.is_write:
             return
         raise Unavailable(floors.no_floor(ctx))

@@ -12,8 +12,8 @@ from nodegate.relay.routing.record import Record, parse_record
 async def refresh(ctx: RoutingContext, *, release: bool = False) -> Record:
     """Fetch a new snapshot of the nodes from the guard. Raises OSError.
 
-    Set `release` if no node has the newest block that the client has seen. The guard then relaxes that requirement
-    by one step, such as by ignoring the block's hash."""
+    Set `release` if no node has the client's floor. The guard then relaxes that requirement by one step, such as by
+    ignoring the block's hash."""
     return await read_record(ctx, replace(query_of(ctx), release=release))
 
 

@@ -1,5 +1,4 @@
-"""Forwards a client's requests to its home gateway, which knows the newest block that the client has seen, its
-transactions and its filters.
+"""Forwards a client's requests to its home gateway, which knows the client's floor, its transactions and its filters.
 
 The first gateway that serves a client records itself as the client's home gateway in a replicated stick table. Any
 other gateway only validates the client's requests and forwards them. So only the home gateway applies rate limits,

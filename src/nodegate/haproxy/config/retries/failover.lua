@@ -54,7 +54,7 @@ do
   -- Iterate over the nodes, with the guard's assessment of whether each is recent enough for the request's client. Each
   -- step gives three flags ("0" or "1") and the server's name. The flags say whether:
   -- - the node is neither a backup nor deprioritised;
-  -- - it has the newest block that the client has seen;
+  -- - it has the client's floor;
   -- - it has just sent the client a result that names no block, such as a balance, which other nodes may be behind.
   local function floor_lines(txn)
     local ticket = txn:get_var(Var.FLOOR)
@@ -62,9 +62,8 @@ do
     return string.gmatch(lines, "\n%d+ (%d) (%d) (%d) %d %d %d ([^\n]+)")
   end
 
-  -- Rank the servers that have the newest block that the client has seen: 2 if the client has just read from the
-  -- server, otherwise 1. Return the ranks by name, and whether all servers have that block, apart from backups and
-  -- deprioritised ones.
+  -- Rank the servers that have the client's floor: 2 if the client has just read from the server, otherwise 1. Return
+  -- the ranks by name, and whether all servers have that block, apart from backups and deprioritised ones.
   local function floor_ranks(txn)
     local ranks, all_have_it = {}, true
     for preferred, has_floor, is_open, name in floor_lines(txn) do
@@ -87,9 +86,8 @@ do
     end
   end
 
-  -- Choose an untried server for a retry: one whose id is in the optional set `favourites`, or else one with the newest
-  -- block that the client has seen. Return nil if none is left. Otherwise return the server, and whether it is of either
-  -- kind.
+  -- Choose an untried server for a retry: one whose id is in the optional set `favourites`, or else one with the
+  -- client's floor. Return nil if none is left. Otherwise return the server, and whether it is of either kind.
   --
   -- Third parties are eligible only if `takes_third_party` is set, because they could invent a result where correct
   -- nodes return an error.

@@ -23,7 +23,7 @@ monotonic reads."""
 BODY_START_BYTES = 4096
 
 IS_UNDECIDED = cond(f"var({Var.FLOOR})", "-m", "beg", "ask")
-"""The condition that the guard knows no node with the newest block that the client has seen."""
+"""The condition that the guard knows no node with the client's floor."""
 
 _HAS_RESULT = (*if_found(Var.FLOOR), *cond("status", 200))
 _IS_OLDER = (*_HAS_RESULT, *cond(MAY_BE_OLDER, "-m", "found"))
@@ -45,8 +45,8 @@ def applies(gateway: GatewaySpec, pool: str, lane: str) -> bool:
 
 
 def request_lines() -> tuple[Words, ...]:
-    """Rules that route a request to a node with the newest block that the client has seen. They must follow the other
-    rules that choose the request's server or read its load balancing key."""
+    """Rules that route a request to a node with the client's floor. They must follow the other rules that choose the
+    request's server or read its load balancing key."""
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     return (

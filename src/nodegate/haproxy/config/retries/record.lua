@@ -39,9 +39,9 @@ do
     return fields
   end
 
-  -- Return the guard's monotonic-read state for a client, as a string: the newest block that the client has seen, then
-  -- a line per node that says whether the node has that block. In a large pool, only a subset of the nodes is listed,
-  -- which always includes the `named` servers.
+  -- Return the guard's monotonic-read state for a client, as a string: the client's floor, then a line per node that
+  -- says whether the node has that block. In a large pool, only a subset of the nodes is listed, which always includes
+  -- the `named` servers.
   function record.floor(backend, ticket, named, release)
     return guard.floor_state(ticket, release) or guard.floor_state(ticket, release, servers.ids(backend), named, now_ms() // TURN_MS)
   end

@@ -30,9 +30,8 @@ pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 /// head.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
-/// A special hash for the newest block that a client has seen, meaning "whichever block wins the fork at this height".
-/// It is used after the client has seen two competing blocks or an orphan, when only the winner is sure not to be a
-/// step back.
+/// A special hash for a client's floor, meaning "whichever block wins the fork at this height". It is used after the
+/// client has seen two competing blocks or an orphan, when only the winner is sure not to be a step back.
 const either_branch = std.math.maxInt(u64);
 
 /// How many blocks an orphaned branch is assumed to extend, at most, beyond its highest known block.
@@ -40,7 +39,7 @@ const unseen_orphans = 4;
 /// A height that a node has only mentioned is credible up to this many blocks above those that it is known to have.
 const max_unproven_blocks = 10;
 
-/// The newest block that a client has seen. The client's later responses must not be older.
+/// A client's floor: the newest block that it has seen. The client's later responses must not be older.
 pub const Floor = struct {
     block: Block = .{},
     /// The server id of the node from which the client last got this block; 0 if no single node supplied it, as with a
@@ -49,8 +48,8 @@ pub const Floor = struct {
     /// When the client last received this block.
     at: Stamp = 0,
 
-    /// Replace the newest block that the client has seen with `other`, if that is newer. If the two compete at one
-    /// height and it is unknown which is newer, the client requires whichever block wins the fork.
+    /// Replace the client's floor with `other`, if that is newer. If the two compete at one height and it is unknown
+    /// which is newer, the client requires whichever block wins the fork.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
         const height = self.block.height;
         if (other.block.conflictsWith(self.block) and !pool.branches.areOrdered(self.block, other.block)) {
@@ -97,8 +96,8 @@ pub const Floor = struct {
         return is_shown and is_believable and self.at > pool.rewound_at and self.isConfirmed(pool, now);
     }
 
-    /// True if the newest block that the client has seen is known to exist. False if only a third party has claimed its
-    /// hash or its height, or if the nodes may have gone back below it.
+    /// True if the client's floor is known to exist. False if only a third party has claimed its hash or its height, or
+    /// if the nodes may have gone back below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
         if (self.hasUnconfirmedHash(pool)) return false;
         if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
@@ -113,9 +112,8 @@ pub const Floor = struct {
         return is_from_third_party and self.block.hash != 0 and !pool.branches.contains(self.block);
     }
 
-    /// True if the chain has recently gone back, and may have lost the newest block that the client has seen. This
-    /// covers only blocks that cannot be checked on the node that supplied them, because that node is unknown or
-    /// unavailable.
+    /// True if the chain has recently gone back, and may have lost the client's floor. This covers only blocks that
+    /// cannot be checked on the node that supplied them, because that node is unknown or unavailable.
     fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
         if (!pool.hasRecentRewind(now)) return false;
         if (self.node == 0) return self.block.hash == 0;
@@ -140,15 +138,14 @@ pub const Floor = struct {
         return other.at >= self.at and other.node != 0 and (other.block.hash != 0 or other.node == self.node);
     }
 
-    /// True if node `id` may have lost the newest block that the client has seen: the node had reached that height, and
-    /// has had a reorg since the client saw the block.
+    /// True if node `id` may have lost the client's floor: the node had reached that height, and has had a reorg since
+    /// the client saw the block.
     fn isDroppedBy(self: Floor, pool: *Pool, id: u64) bool {
         const node = pool.byId(id) orelse return false;
         return node.history.hasDropped(self.block.height, self.at);
     }
 
-    /// True if node `id` may have lost the newest block that the client has seen, in a reorg that happened after the
-    /// client saw it.
+    /// True if node `id` may have lost the client's floor, in a reorg that happened after the client saw it.
     ///
     /// When all nodes go back to a lower height, the guard may notice it on some of them much later. Unlike
     /// `isDroppedBy`, this function does not take such a late observation for a new reorg.
@@ -173,9 +170,8 @@ pub const Floor = struct {
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp, now: i64) void {
         if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
-        // A head below the newest block that the client has seen is normally ignored, since the responding node may
-        // just lag. But if this node once had the client's block, the chain has become shorter, and the lower head
-        // replaces that block.
+        // A head below the client's floor is normally ignored, since the responding node may just lag. But if this node
+        // once had the client's block, the chain has become shorter, and the lower head replaces that block.
         //
         // This inference can be wrong: the node may have dropped only an older block of that height, before the chain
         // grew again. So while the node that supplied the client's block is reachable, only that node's head can lower
@@ -225,10 +221,10 @@ pub const Floor = struct {
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
             // Only a head that was observed after a response is an upper bound on the block that the response reflects.
             verify(head.at > read.ended);
-            // The newest block that a client has seen is stored with its node and a time, after which all responses
-            // from that node are accepted. The time is normally the end of the request `read`. But `read` may be an old
-            // cached response, from before the node had caught up with the client. The time is then moved forward to
-            // when the node first had `head`.
+            // A client's floor is stored with its node and a time, after which all responses from that node are
+            // accepted. The time is normally the end of the request `read`. But `read` may be an old cached response,
+            // from before the node had caught up with the client. The time is then moved forward to when the node first
+            // had `head`.
             var closed = read;
             if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
                 closed.ended = @max(read.ended, head.since);
@@ -265,8 +261,8 @@ pub const Floor = struct {
         return true;
     }
 
-    /// True if the response to `read` is not older than the newest block that the client has seen. `head` is the
-    /// responding node's head, if the response names it.
+    /// True if the response to `read` is not older than the client's floor. `head` is the responding node's head, if
+    /// the response names it.
     pub fn allows(self: Floor, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         if (self.block.height == 0) return true;
         if (head) |block| {
@@ -290,9 +286,9 @@ pub const Floor = struct {
         if (rival.hash != 0) {
             return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         }
-        // The responding node is as high as the newest block that the client has seen, but its hash at that height is
-        // unknown. The height suffices only if the guard knows no canonical hash to compare with. It never suffices for
-        // the node that supplied the client's block: this response may predate that block, and be from a competitor.
+        // The responding node is as high as the client's floor, but its hash at that height is unknown. The height
+        // suffices only if the guard knows no canonical hash to compare with. It never suffices for the node that
+        // supplied the client's block: this response may predate that block, and be from a competitor.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
     }
 
@@ -309,17 +305,16 @@ pub const Floor = struct {
     }
 
     /// True if `read` may have been served by a provider's lagging backend. Before it started, one of the node's
-    /// backends was found to lack the newest block that the client has seen, and the node has not returned that block
-    /// since.
+    /// backends was found to lack the client's floor, and the node has not returned that block since.
     fn followsLag(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         if (!pool.isLagging(node) or read.started < node.history.doubted_at) return false;
         return self.isAboveBackend(pool, read.node, node.history.ceiling);
     }
 
-    /// True if a reorg has replaced the newest block that the client has seen, and the node that served `read` had the
-    /// replacement. Since a single node may be on a fork, the reorg counts only if at least two nodes have the
-    /// replacement, and they outnumber those with the old block.
+    /// True if a reorg has replaced the client's floor, and the node that served `read` had the replacement. Since a
+    /// single node may be on a fork, the reorg counts only if at least two nodes have the replacement, and they
+    /// outnumber those with the old block.
     fn isReplacedFor(self: Floor, pool: *Pool, read: Read) bool {
         const winner = pool.branches.winnerAt(self.block.height);
         const node = pool.byId(read.node) orelse return false;
@@ -384,9 +379,8 @@ pub const Floor = struct {
         return block.height > self.block.height;
     }
 
-    /// True if the node that served `read` was past the newest block that the client has seen, perhaps on another
-    /// branch. The node must have gone through the pool's last reorg, or be ahead of the node that supplied the
-    /// client's block.
+    /// True if the node that served `read` was past the client's floor, perhaps on another branch. The node must have
+    /// gone through the pool's last reorg, or be ahead of the node that supplied the client's block.
     pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         const known = node.history.highest(read.started);
@@ -408,7 +402,7 @@ pub const Floor = struct {
         return source.history.reorg_at > 0 and source.history.reorg_at >= pool.reorg_at;
     }
 
-    /// True unless the node that supplied the newest block that the client has seen is out of service or unreachable.
+    /// True unless the node that supplied the client's floor is out of service or unreachable.
     fn hasLiveSource(self: Floor, pool: *Pool, now: i64) bool {
         const source = pool.byId(self.node) orelse return self.node == 0;
         return source.listed and source.isReachable(now);
@@ -487,8 +481,8 @@ pub const Client = struct {
         }
     }
 
-    /// Forget the newest block that the client has seen, because the chain has gone back below it. The next head of the
-    /// node that supplied the block will count as seen instead.
+    /// Forget the client's floor, because the chain has gone back below it. The next head of the node that supplied the
+    /// block will count as seen instead.
     ///
     /// If no single node supplied it, as with a quorum read, two nodes' next heads count: the highest node, and one
     /// that is known to have gone back.

@@ -111,8 +111,8 @@ const Ticket = struct {
     routed: u64,
     /// The height of the recent block that the request names; 0 if there is none.
     named: u64 = 0,
-    /// The height of the newest block that the client had seen when the request was routed. The next three fields are
-    /// that block's hash, the node that supplied it, and when.
+    /// The height of the client's floor when the request was routed. The next three fields are that block's hash, the
+    /// node that supplied it, and when.
     height: u64 = 0,
     hash: u64 = 0,
     node: u64 = 0,
@@ -180,8 +180,8 @@ const Ticket = struct {
         self.open = std.mem.sliceAsBytes(open_reads_buffer[0..count]);
     }
 
-    /// True if the node that served `read` was new enough for the request. The node must have the newest block that the
-    /// client has seen (`floor_now`) and, if the request reads a range of blocks, the end of that range.
+    /// True if the node that served `read` was new enough for the request. The node must have the client's floor
+    /// (`floor_now`) and, if the request reads a range of blocks, the end of that range.
     ///
     /// The client's block is required even for a call about an older block, since a node without it may be on an
     /// orphaned branch.
@@ -200,18 +200,16 @@ const Ticket = struct {
         return floor_now.allows(pool, read, head, now);
     }
 
-    /// True if the node with this id has the newest block that the client is known to have seen. Earlier responses that
-    /// named no block are ignored.
+    /// True if the node with this id has the client's floor. Earlier responses that named no block are ignored.
     fn allowsNode(self: *const Ticket, pool: *node_heights.Pool, id: u64, now: i64) bool {
         return self.allows(self.floor(), pool, .{ .node = id, .started = self.routed }, null, now);
     }
 
-    /// The newest block that the client may have seen, for checking a response of `node`, a provider with several
-    /// backends.
+    /// The client's floor, for checking a response of `node`, a provider with several backends.
     ///
-    /// `closed` is the newest block that the client has seen, apart from this provider's responses that named no block,
-    /// such as balances. If there was such a response, the most advanced backend may have served it, so the result is
-    /// raised to the provider's highest block.
+    /// `closed` is the client's floor, apart from this provider's responses that named no block, such as balances. If
+    /// there was such a response, the most advanced backend may have served it, so the result is raised to the
+    /// provider's highest block.
     fn floorAtBackends(
         self: *const Ticket,
         closed: floors.Floor,
@@ -292,9 +290,8 @@ const Options = packed struct(OptionBits) {
     reads_named_only: bool = false,
     /// The request reads a range of blocks, which a node without the last block would cut short.
     requires_named: bool = false,
-    /// The request reads a range of old blocks, such as logs. It needs a node with the newest block that the client has
-    /// seen only during a fork, so that the result is from the client's branch. At other times, any node that has the
-    /// range will do.
+    /// The request reads a range of old blocks, such as logs. It needs a node with the client's floor only during a
+    /// fork, so that the result is from the client's branch. At other times, any node that has the range will do.
     needs_branch_only: bool = false,
     /// The request is a write whose effects can be read on the receiving node at once, before they are in a block.
     is_readable_write: bool = false,
@@ -315,9 +312,8 @@ const Options = packed struct(OptionBits) {
     /// the up-to-date nodes may have pruned it.
     may_be_pruned: bool = false,
     /// The call prefers trusted nodes, while its client's usual node may be a third party. The relay holds the call
-    /// briefly, until a trusted node has the newest block that the client has seen. If none gets that block, a trusted
-    /// node's older response is accepted, since the third party may have invented the block. See
-    /// relay/routing/preference.py.
+    /// briefly, until a trusted node has the client's floor. If none gets that block, a trusted node's older response
+    /// is accepted, since the third party may have invented the block. See relay/routing/preference.py.
     leaves_third_party: bool = false,
     /// The request is a write. If its node is behind the client, an error response may be discarded, but a success
     /// never is. The write is also never refused just because no node has caught up with the client.
@@ -674,9 +670,9 @@ const SteadyDetour = struct {
     }
 };
 
-/// True if every node in normal load balancing has the newest block that the client has seen. This runs for each
-/// request of a client without a sticky session. So in a large pool, a positive result is cached until the daemon next
-/// sends the nodes' heights, or a node is found to have lost blocks.
+/// True if every node in normal load balancing has the client's floor. This runs for each request of a client without a
+/// sticky session. So in a large pool, a positive result is cached until the daemon next sends the nodes' heights, or a
+/// node is found to have lost blocks.
 fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool {
     const floor = ticket.floor().block;
     const needs_floor_only = !ticket.options().requires_named;
@@ -695,7 +691,7 @@ fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool 
     return true;
 }
 
-/// Finds a node that already has the newest block that a client has seen, for a request whose usual node may lack it.
+/// Finds a node that already has a client's floor, for a request whose usual node may lack it.
 const Detour = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
@@ -1022,7 +1018,7 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
 }
 
 /// The criteria for listing nodes for a request under monotonic reads: whether a node can take requests, and whether it
-/// has the newest block that the client has seen.
+/// has the client's floor.
 const ByFloor = struct {
     ticket: *const Ticket,
     pool: *node_heights.Pool,
@@ -1043,7 +1039,7 @@ const ByFloor = struct {
     }
 };
 
-/// Write, for the relay, which nodes have the newest block that the client has seen. The lines are:
+/// Write, for the relay, which nodes have the client's floor. The lines are:
 ///
 /// - The request's `Ticket`, which `text` holds, updated for an attempt that starts now.
 /// - `HEIGHT HELD WRITING`:
@@ -1104,9 +1100,8 @@ fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64
     }
 }
 
-/// floor_state(TICKET, RELEASE, QUERY...): list which nodes have the newest block that a client has seen. TICKET is the
-/// request's state for monotonic reads, from txn.floor. `writeState` describes the other arguments and the result's
-/// format.
+/// floor_state(TICKET, RELEASE, QUERY...): list which nodes have a client's floor. TICKET is the request's state for
+/// monotonic reads, from txn.floor. `writeState` describes the other arguments and the result's format.
 fn luaState(lua: *Lua) callconv(.c) c_int {
     const query = shortlist.Query.read(lua, 3);
     return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));

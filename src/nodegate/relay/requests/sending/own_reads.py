@@ -42,8 +42,7 @@ async def exchange(
 
 
 async def read_record(reads: Client, query: RecordQuery) -> RecordText:
-    """Ask HAProxy for state that the guard keeps, such as a lane's nodes and the newest block that a client has
-    seen. Raises OSError.
+    """Ask HAProxy for state that the guard keeps, such as a lane's nodes and a client's floor. Raises OSError.
 
     `reads` is the HTTP client for HAProxy's socket for the relay's own queries."""
     fields = [("host", "reads"), (REFERRAL, "1")]
