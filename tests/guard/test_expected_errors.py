@@ -12,7 +12,7 @@ from guard.test_history_lanes import ACCOUNT, guard_of
 from nodegate.haproxy.protocol.wire import encode_heights
 from nodegate.model import ALL_BLOCKS, Heights, Retention
 from nodegate.policy.values import Policy
-from nodegate.relay.routing.expected_errors import is_lack_expected
+from nodegate.relay.routing.context import is_lack_expected
 
 HASH = "0x" + "2" * 64
 UNKNOWN = Retention()

@@ -19,7 +19,7 @@ from nodegate import __version__
 from nodegate.errors import Unsafe
 from nodegate.haproxy.config.releases import PRECEDING_RELEASE
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.runtime.guard_memory import layout_of
+from nodegate.haproxy.runtime.store import layout_of
 from nodegate.lab.lab import Lab
 from released.sources import last_release, sources_of
 from support import until

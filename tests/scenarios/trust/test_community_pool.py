@@ -13,7 +13,7 @@ import pytest
 from aiohttp.test_utils import RawTestServer
 
 from nodegate.cli.demo.mailbox import Mailbox, open_mailbox
-from nodegate.cli.demo.registration import register
+from nodegate.cli.demo.public_pool import register
 from nodegate.lab.process import LabNode
 from support import free_port, until
 from support.cluster.consul import ConsulAgent

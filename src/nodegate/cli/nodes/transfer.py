@@ -9,8 +9,8 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
-from pathlib import Path
+from dataclasses import dataclass, replace
+from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
 from pydantic import ValidationError
@@ -20,7 +20,6 @@ from nodegate.base.documents import Document
 from nodegate.base.files import write
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
-from nodegate.cli.nodes.included import LocalFiles
 from nodegate.cli.shared import output
 from nodegate.cli.shared.options import DaemonOptions, JsonOptions
 from nodegate.cli.shared.waiting import note_on_interrupt
@@ -325,3 +324,23 @@ def _print_outcome(
     output.note(", ".join(f"{counts[word]} {word}" for word in OUTCOMES if counts[word]) or "no nodes in it")
     if counts["differs"]:
         output.note("existing nodes with other settings were not changed; use --update to change them")
+
+
+# Reads the files that an imported file includes.
+
+
+@dataclass(frozen=True, slots=True)
+class LocalFiles:
+    """Implements `includes.Files` on the local file system."""
+
+    main: PurePath
+
+    def identify(self, path: PurePath) -> str | None:
+        return os.path.realpath(path) if os.path.isfile(path) else None
+
+    def read(self, path: PurePath) -> str:
+        try:
+            # Make the path absolute, because `read_text` treats a bare `-` as standard input.
+            return read_text(Path(path).absolute())
+        except UnusableFile as error:
+            raise error.of(str(path)) from error

@@ -13,19 +13,21 @@ from pydantic import TypeAdapter, ValidationError
 from rich.text import Text
 from typer import Argument, Option
 
-from nodegate.base.documents import load, parse
+from nodegate.base.documents import Document, load, parse
 from nodegate.base.text.formats import plural
 from nodegate.cli.policy import tables, trial
-from nodegate.cli.policy.confirmation import confirm_replacement
 from nodegate.cli.policy.sources import ResolvedPolicy, load_file, resolve_policy
 from nodegate.cli.shared import output
 from nodegate.cli.shared.options import AsJson, DaemonOptions, JsonOptions
 from nodegate.errors import BadDocument, Conflict, Malformed, NotFound
 from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
 from nodegate.policy.active import PolicyApplied
 from nodegate.policy.check import Level, PolicyFinding, require_valid
 from nodegate.policy.check import check as find
-from nodegate.policy.difference import differences
+from nodegate.policy.controls import new_exposures
+from nodegate.policy.difference import Effect, differences
+from nodegate.policy.document import removals
 from nodegate.policy.limits import with_values
 from nodegate.policy.values import KEY_BYTES, KEY_HEADER, MethodName, key_hash
 from nodegate.views.policy import PoliciesDocument, PolicyDetail, PolicyHistory
@@ -340,3 +342,37 @@ def _print_applied(options: JsonOptions, applied: PolicyApplied, removed: Sequen
     if applied.reload:
         how = f"HAProxy was reloaded: {applied.reload}"
     output.note(f"{applied.kind}: version {applied.version} is active, {how}")
+
+
+# Shows what a new policy document would remove or expose, and asks at a terminal. Scripts are never asked.
+
+
+def confirm_replacement(
+    kind: str, document: Document | None, options: DaemonOptions, *, yes: bool
+) -> list[str]:
+    """Ask the user before `document` (None: the shipped policy) replaces the active policy, if the change is risky.
+    Raises Unsafe if the user declines.
+
+    A script cannot be asked. In that case, returns the rules that the change removes, so that the caller can warn about
+    them afterwards.
+    """
+    if yes:
+        return []
+    active = resolve_policy(kind, None, options)
+    after = load_policy(kind, document).policy
+    found = differences(active.policy, after)
+    removed = []
+    if found:
+        removed = removals(active.document, document)
+    if not output.is_interactive():
+        return removed
+    exposures = new_exposures(active.policy, after)
+    if removed or exposures or any(each.effect is Effect.CLOSES for each in found):
+        for each in found:
+            output.note(f"{each.place}: {each.effect}: {each.text}")
+        if removed:
+            output.note(f"warning: this removes {', '.join(removed)}")
+        for exposure in exposures:
+            output.note(f"warning: {exposure}")
+        output.confirm()
+    return []

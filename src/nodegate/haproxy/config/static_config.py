@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nodegate.base.process.resources import Resources
 from nodegate.errors import Unsafe
 from nodegate.haproxy.config import buffers, pools, sizing
+from nodegate.haproxy.config.backend.affinity import has_affinity, routes_by_height
 from nodegate.haproxy.config.backend.backends import lane_connections, pool_ca_bundle
 from nodegate.haproxy.config.backend.servers import NO_OPENSSL, Transport, Transports
 from nodegate.haproxy.config.build import build
+from nodegate.haproxy.config.cluster.forwarding import is_forwarded
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.guarantees import missing_guarantees
 from nodegate.haproxy.config.language.syntax import Config, hash_config
 from nodegate.haproxy.config.maps import map_entries
 from nodegate.haproxy.config.rendering import is_writable, render
@@ -195,3 +197,50 @@ class StaticConfigBuilder:
         if self._services is None or self._services.routes != tuple(routes):
             self._services = services_of(routes, self._settings, self._users)
         return replace(self._services, has_catch_all="main" in {*names, *pools.declared(self._settings)})
+
+
+# Which consistency guarantees a configuration lacks, and why: for `nodegate status` and the dashboard.
+
+MAX_NAMED_POOLS = 5
+
+
+def missing_guarantees(gateway: GatewaySpec) -> tuple[str, ...]:
+    """Describe the consistency guarantees that pools lack: one sentence for each cause, which names the affected
+    pools."""
+    pools = defaultdict[str, list[str]](list)
+    for pool in gateway.pools:
+        # Skip kinds that do not follow a blockchain, such as plain HTTP, where consistency has no meaning. They are the
+        # kinds without sticky sessions by default.
+        if gateway.traffic_of(pool).affinity:
+            for gap in _gaps(gateway, pool):
+                pools[gap].append(pool)
+    return tuple(f"{_subject(names)} {gap}" for gap, names in pools.items())
+
+
+def _subject(pools: list[str]) -> str:
+    if len(pools) == 1:
+        return f"pool {pools[0]} has"
+    more = f" and {len(pools) - MAX_NAMED_POOLS} more" if len(pools) > MAX_NAMED_POOLS else ""
+    return f"pools {', '.join(pools[:MAX_NAMED_POOLS])}{more} have"
+
+
+def _gaps(gateway: GatewaySpec, pool: str) -> Iterator[str]:
+    policy = gateway.guarded.of(pool)
+    traffic = gateway.traffic_of(pool)
+    if policy is None:
+        yield "no monotonic reads and no retries of lookups: the policy is off"
+        return
+    if pool in gateway.guarded.crowded:
+        yield "no monotonic reads, checks of log ranges or concurrency limits per class: too many nodes for lanes"
+        return
+    if not has_affinity(gateway.settings.pool(pool), traffic):
+        yield "no monotonic reads and no read-your-writes: `affinity` or `balance` turns sticky sessions off"
+    elif not policy.monotonic and not routes_by_height(gateway, pool):
+        yield "no monotonic reads: the policy has no [monotonic] table"
+    elif gateway.forwards and gateway.guarded.sharing.others and not is_forwarded(gateway, pool):
+        yield "no monotonic reads across gateways: clients of this kind are not forwarded"
+    checks_logs = gateway.pool(pool).check_log_index
+    if policy.logs_method and checks_logs is False:
+        yield "no check that log ranges are complete: `check_log_index` is off"
+    elif policy.logs_method and checks_logs is None and traffic.only_paid:
+        yield "no check that log ranges are complete: with only providers, that needs `check_log_index = true`"

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
-from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.referrals import Flag, Referral
 from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.model.call_stats import RetryReason
@@ -20,7 +20,6 @@ from nodegate.relay.jsonrpc import json_field
 from nodegate.relay.requests.messages.bodies import inflated
 from nodegate.relay.requests.results.gaps import Query
 from nodegate.relay.requests.sending.sender import parse_heights
-from nodegate.relay.routing.expected_errors import is_lack_expected
 from nodegate.relay.routing.ports import Gateway
 from nodegate.relay.routing.recent import Recent
 from nodegate.relay.routing.record import Node, parse_record
@@ -256,3 +255,30 @@ class RoutingContext:
         """Have the guard include `servers` in all later snapshots. For a large pool it otherwise lists only a few
         nodes."""
         self.named.update(servers)
+
+
+# Recognises the requests for which correct nodes lack the data. A third party could invent a result for those.
+#
+# For example, a pool has only third parties' nodes, and its head is block 1,000. A client asks for a balance at block
+# 2,000, and its node returns "header not found". Every correct node would, so only a liar could return a result, and
+# the call is not retried. The same error for block 999 is unexpected, so another node gets that call.
+
+RECENT_STATE = 120
+"""Number of recent blocks whose state every correct node has. Geth keeps 128; the rest is a margin for a node that is
+ahead of the pool's known head."""
+
+
+def is_lack_expected(referral: Referral, decision: Decision, gateway: Gateway) -> bool:
+    """True if even a correct node would lack the requested data: the request names a block after the pool's head, or
+    old state that no node is confirmed to have. Detecting old state needs the request's body, so it is missed if the
+    body was too large for HAProxy to keep."""
+    heights = parse_heights(referral.heights)
+    if heights.head is None or decision.allowed is None:
+        return False
+    if heights.head < decision.allowed.newest_block < ANY_BLOCK:
+        return True
+    # These are the heights whose state a correct node may have pruned. Heights below `state.old` are excluded, because
+    # reads of them go only to nodes that are confirmed to have that state.
+    may_be_pruned = range(heights.state.old, heights.head - RECENT_STATE)
+    requested = (call.state_height for call in gateway.calls_in(referral))
+    return any(height in may_be_pruned for height in requested if height is not None)

@@ -11,7 +11,7 @@ import pytest
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.guarantees import missing_guarantees
+from nodegate.haproxy.config.static_config import missing_guarantees
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.runtime.guard_memory import hand_over_memory, layout_of
+from nodegate.haproxy.runtime.store import hand_over_memory, layout_of
 
 SAME = b"code memory layout 0123456789abcdef"
 OTHER = b"code memory layout fedcba9876543210"

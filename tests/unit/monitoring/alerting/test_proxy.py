@@ -16,8 +16,7 @@ from aiohttp.test_utils import RawTestServer
 
 from nodegate.errors import Unavailable
 from nodegate.monitoring.alerting.channels import webhook
-from nodegate.monitoring.alerting.channels.proxy import proxy_for
-from nodegate.monitoring.alerting.channels.webhook import WebhookChannel
+from nodegate.monitoring.alerting.channels.webhook import WebhookChannel, proxy_for
 from nodegate.monitoring.outbox import TryLater
 from nodegate.settings import ChannelSettings
 from support import free_port

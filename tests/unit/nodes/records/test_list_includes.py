@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.cli.nodes.included import LocalFiles
+from nodegate.cli.nodes.transfer import LocalFiles
 from nodegate.errors import BadDocument
 from nodegate.nodes.records.lists.includes import MAX_INCLUDES
 from nodegate.nodes.records.lists.read import NodeList, read_list
