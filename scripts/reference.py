@@ -37,9 +37,9 @@ from nodegate.monitoring.telemetry import catalog
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.policy import patterns, reasons
 from nodegate.policy.values import ArgRule, Method, Policy, Price, Rate
-from nodegate.settings import Section, Settings
 from nodegate.settings.changes import SettingChange
-from nodegate.settings.checks import section_in
+from nodegate.settings.checks import Section, section_in
+from nodegate.settings.sections import Settings
 from nodegate.web.api.app import create_app
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"

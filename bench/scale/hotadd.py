@@ -20,7 +20,7 @@ from nodegate.lab.process import LabNode, LabProcess
 from nodegate.model import Plan, Routing, Server, ServerState
 from nodegate.planner.diff import diff
 from nodegate.planner.plan import weight_divisor
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 NODES = 10_000
 INITIAL_NODES = 3

@@ -14,8 +14,9 @@ from nodegate.chains.iri import Iri
 from nodegate.daemon.wiring import GC_THRESHOLDS
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.health import criteria_of, evaluate_health
+from nodegate.health.evaluation import evaluate_health
 from nodegate.health.facts import ReconcileFacts
+from nodegate.health.rules import criteria_of
 from nodegate.model import (
     ChangeKind,
     Failure,
@@ -32,7 +33,7 @@ from nodegate.model import (
 )
 from nodegate.planner.diff import applied
 from nodegate.planner.steps import assign_roles, plan_changes
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 NODES = 10_000
 ROUNDS = 9

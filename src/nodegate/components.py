@@ -38,8 +38,8 @@ from nodegate.policy.active import Policies
 from nodegate.policy.key_requirement import key_notes
 from nodegate.policy.tunnels import tunnel_notes
 from nodegate.ports import Clock, clock_error, system_clock
-from nodegate.settings import Settings
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.sections import Settings
 from nodegate.store.losses import Recoverable
 from nodegate.views.cache import PersistentFigures
 from nodegate.views.cluster import GatewaysDocument, kind_file_notes

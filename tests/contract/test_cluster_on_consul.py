@@ -20,7 +20,7 @@ from nodegate.daemon.cluster.policies import SharedPolicies
 from nodegate.daemon.cluster.shared_probes import ProbeReport, SharedProbes
 from nodegate.errors import Conflict, Refused, Unavailable
 from nodegate.model import Instant, Node, Observation, Reading, Seconds
-from nodegate.settings import ClusterSettings
+from nodegate.settings.sections import ClusterSettings
 from nodegate.store.consul.client import ConsulClient
 from nodegate.store.consul.keys import KeyValues
 from support import free_port, until

@@ -13,7 +13,8 @@ from nodegate.model import Source
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.ports import Registry
-from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.consul.client import ConsulClient
 from support.cluster.consul import ConsulAgent, consul_binary
 

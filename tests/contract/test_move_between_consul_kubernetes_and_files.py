@@ -21,7 +21,8 @@ from nodegate.haproxy.runtime.tables import Ban
 from nodegate.keys.definitions import KeyRecord, KeySettings
 from nodegate.model import Instant, Intent, Source
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.sqlite import SqliteKeys
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer

@@ -26,7 +26,8 @@ from nodegate.errors import Refused, Unavailable
 from nodegate.model import Intent, Node, Seconds
 from nodegate.monitoring.alerting.store import EventStore, Query
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.sqlite import SqliteKeys
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer

@@ -18,7 +18,8 @@ from nodegate.model import Instant
 from nodegate.nodes.sources import dns, file
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import SourceList, update_list
-from nodegate.settings import Settings, SourceSettings
+from nodegate.settings.registry import SourceSettings
+from nodegate.settings.sections import Settings
 from support.cluster.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 
 

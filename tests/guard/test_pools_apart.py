@@ -15,7 +15,7 @@ from guard.engines import HONEST, Native, Reference
 from nodegate.daemon.policies import Policies
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.kinds.policies import load_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 METHODS = {
     "iri": ("getNodeInfo", "getTips", "attachToTangle", "wereAddressesSpentFrom"),

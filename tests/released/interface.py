@@ -28,8 +28,8 @@ from nodegate.haproxy.config.frontend import log_format
 from nodegate.model.access_line import VERDICTS, AccessLine
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.policy.values import Policy
-from nodegate.settings import Settings
 from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
+from nodegate.settings.sections import Settings
 from nodegate.web.api.app import create_app
 from support.daemon.daemon_double import DaemonDouble
 

@@ -17,7 +17,8 @@ import yaml
 from nodegate import __version__
 from nodegate.nodes.sources.make import make_sources
 from nodegate.render.grafana import render_grafana
-from nodegate.settings import Settings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.sections import Settings
 from nodegate.store.kubernetes.layout import role_rules
 from support.certificates import Authority
 from support.cluster.helm import ALL, CHART, helm, needs_helm

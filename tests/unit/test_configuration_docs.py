@@ -11,7 +11,8 @@ import pytest
 
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 from nodegate.policy.reasons import GATEWAY_RESPONSES, RULES
-from nodegate.settings import Settings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.sections import Settings
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"

@@ -27,7 +27,8 @@ from nodegate.nodes.records.lists.read import read_list
 from nodegate.policy.check import require_valid
 from nodegate.policy.document import merge
 from nodegate.policy.values import Policy
-from nodegate.settings import Settings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.sections import Settings
 from support.manual import Page
 
 ROOT = Path(__file__).parents[2]

@@ -22,7 +22,9 @@ from nodegate.nodes.records.node import (
     write_record,
 )
 from nodegate.nodes.registry.consul.convert import import_services, service_definitions
-from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import ProbeSettings
 from nodegate.views.models import NodeRow
 from nodegate.views.nodes import node_rows, record_of
 from nodegate.web.api.bodies import NodeChanges

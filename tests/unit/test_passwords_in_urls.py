@@ -18,7 +18,9 @@ from nodegate.nodes.records.lists.read import read_list
 from nodegate.nodes.records.node import new_node
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import SourceList, update_list
-from nodegate.settings import Settings, SourceSettings, checked_url
+from nodegate.settings.checks import checked_url
+from nodegate.settings.registry import SourceSettings
+from nodegate.settings.sections import Settings
 from nodegate.web.portal.address_rules import url_of
 
 SEPARATORS = [*string.punctuation, " ", "ä", "\N{FULLWIDTH SOLIDUS}", "@x/", "/x@", "?x=", "://", "[x]"]

@@ -31,8 +31,9 @@ from nodegate.health.formats import listed
 from nodegate.keys import formats as api_keys
 from nodegate.model import Instant, Ownership
 from nodegate.nodes.registry.make import make_client
-from nodegate.settings import RegistrySettings, Settings, load_settings
-from nodegate.settings.load import relative_files
+from nodegate.settings.load import load_settings, relative_files
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.keys import KeyValues
 from nodegate.store.kubernetes.keys import KubernetesKeys
 

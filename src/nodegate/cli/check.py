@@ -23,7 +23,7 @@ from nodegate.base.plugins import package_of, unknown_kind_message
 from nodegate.cli.shared.kinds import use_checked_kinds
 from nodegate.daemon.clock import SteadyClock
 from nodegate.errors import Malformed, NodegateError
-from nodegate.health import assess, format_reasons
+from nodegate.health.rules import assess, format_reasons
 from nodegate.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.kinds.detect import candidates, is_node, typed_node
 from nodegate.kinds.files.abilities import Ability, abilities_of
@@ -47,9 +47,9 @@ from nodegate.nodes.probe.inspection import inspect_node
 from nodegate.nodes.probe.once import probe_once, with_exact_history
 from nodegate.nodes.probe.target import Target
 from nodegate.planner.upstream import at_verified_url
-from nodegate.settings import ProbeSettings
 from nodegate.settings.checks import checked_node_url
 from nodegate.settings.nodes import options_without_key
+from nodegate.settings.sections import ProbeSettings
 from nodegate.views.state_index import state_index_advice
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.

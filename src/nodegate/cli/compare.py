@@ -30,8 +30,8 @@ from nodegate.model import Node
 from nodegate.model.companions import companion_name
 from nodegate.nodes.probe.target import Target, upstreams_of
 from nodegate.policy.values import KEY_HEADER, Policy
-from nodegate.settings import load_settings
 from nodegate.settings.checks import checked_node_url
+from nodegate.settings.load import load_settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,9 +26,11 @@ from nodegate.cli.shared.settings import settings_for
 from nodegate.errors import BadDocument, Conflict
 from nodegate.health.formats import format_chain
 from nodegate.policy.values import KEY_BYTES, key_hash
-from nodegate.settings import NodeSettings, PoolSettings, Settings, routes_of
 from nodegate.settings.alerts import url_fault
 from nodegate.settings.checks import ClientAddress
+from nodegate.settings.nodes import NodeSettings
+from nodegate.settings.pools import PoolSettings, routes_of
+from nodegate.settings.sections import Settings
 
 LISTEN = "[::]:14267"
 """Default listen address: all addresses of both families, since a gateway serves other hosts."""

@@ -21,7 +21,9 @@ from nodegate.daemon import registry_move
 from nodegate.daemon.clock import SystemClock
 from nodegate.daemon.state import StateDir, default_state_dir
 from nodegate.errors import BadDocument
-from nodegate.settings import RegistrySettings, Settings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.views.models import LossSettled
 from nodegate.views.recovery import RolledBack
 

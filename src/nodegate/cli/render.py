@@ -25,8 +25,8 @@ from nodegate.render.grafana import render_grafana
 from nodegate.render.keepalived import Vrrp, render_keepalived
 from nodegate.render.prometheus import Scrape, render_prometheus
 from nodegate.render.systemd import Host, render_systemd
-from nodegate.settings import load_settings
 from nodegate.settings.checks import checked_address
+from nodegate.settings.load import load_settings
 
 Output = Annotated[
     Path | None,

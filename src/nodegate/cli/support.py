@@ -26,7 +26,7 @@ from nodegate.host.doctor.report import json_document
 from nodegate.host.doctor.run import audit
 from nodegate.host.support import Item
 from nodegate.model import Instant
-from nodegate.settings import load_settings
+from nodegate.settings.load import load_settings
 from nodegate.settings.nodes import FILE_KEY_PREFIX, is_reference
 
 DEFAULT_CONFIG = Path("/etc/nodegate/nodegate.toml")

@@ -31,7 +31,7 @@ from nodegate.errors import Conflict, Unavailable
 from nodegate.monitoring.telemetry.logs import configure_logging
 
 if TYPE_CHECKING:
-    from nodegate.settings import Settings
+    from nodegate.settings.sections import Settings
 
 SERVICE = DaemonOptions(state=SERVICE_STATE)
 """Selects the gateway that runs as this host's service."""

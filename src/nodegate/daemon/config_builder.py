@@ -20,8 +20,8 @@ from nodegate.model import Node, Routing, Traffic
 from nodegate.nodes.records.pools import upstream_paths
 from nodegate.planner.providers import custom_header_names
 from nodegate.planner.sharing import SharedRoutes
-from nodegate.settings import Settings
 from nodegate.settings.companions import portal_pools
+from nodegate.settings.sections import Settings
 
 
 class DesiredConfigBuilder:

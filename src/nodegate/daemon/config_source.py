@@ -14,7 +14,7 @@ from nodegate.haproxy.runtime.certificate import system_ca_bundle
 from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.check import require_valid
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 Digests = Mapping[Path, bytes]
 """The content hash of each file; empty for one that is unreadable."""

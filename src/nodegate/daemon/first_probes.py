@@ -7,7 +7,7 @@ from collections.abc import Set
 
 from nodegate.haproxy.runtime.alive import until
 from nodegate.nodes.probe.worker import Prober
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 MAX_WAIT = 5.0
 """Seconds that a reload waits for first probes. A node that needs longer joins when its probe ends."""

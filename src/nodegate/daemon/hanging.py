@@ -41,7 +41,7 @@ from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import subject_of, upstreams_of
 from nodegate.planner.upstream import at_verified_url
 from nodegate.ports import Clock
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 POLL_INTERVAL = 0.4
 """Seconds between polls of HAProxy's counters."""

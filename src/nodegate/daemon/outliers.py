@@ -47,7 +47,7 @@ from nodegate.planner.preferences import Standings, losses_of, strains_of, updat
 from nodegate.planner.upstream import at_verified_url
 from nodegate.policy.values import Policy
 from nodegate.ports import Clock
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 POLL_INTERVAL = 1.0
 """Seconds between two collections of call outcomes from HAProxy."""

@@ -39,8 +39,8 @@ from nodegate.policy.difference import differences
 from nodegate.policy.document import LoadedPolicy
 from nodegate.policy.inheritance import access_rules, with_inherited
 from nodegate.policy.values import Policy
-from nodegate.settings import Settings
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.sections import Settings
 
 log = logging.getLogger("nodegate.daemon")
 

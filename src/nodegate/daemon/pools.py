@@ -9,8 +9,8 @@ from math import inf
 from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.caching.epochs import current_epoch
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
-from nodegate.health import criteria_of
 from nodegate.health.facts import ReconcileFacts
+from nodegate.health.rules import criteria_of
 from nodegate.kinds import adapter_of, adapters
 from nodegate.model import (
     Criteria,
@@ -25,8 +25,8 @@ from nodegate.model import (
     probe_interval,
 )
 from nodegate.model.standby import with_standby_quota
-from nodegate.settings import Settings
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.sections import Settings
 
 MAX_NODES_WITH_LANES = 1000
 """Pools with more nodes than this get no lanes. Each lane lists every node in HAProxy once more, to limit its

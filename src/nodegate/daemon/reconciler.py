@@ -39,8 +39,8 @@ from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.preferences import preference_entries
-from nodegate.health import evaluate_health, restore_since, with_latest_since
 from nodegate.health.activity import Activity
+from nodegate.health.evaluation import evaluate_health, restore_since, with_latest_since
 from nodegate.health.facts import ReconcileFacts
 from nodegate.health.outliers import Ejection, with_ejections
 from nodegate.health.overrides import with_overrides

@@ -45,8 +45,8 @@ from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.kubernetes import KubernetesRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, make_registry
 from nodegate.ports import Clock, KeyValues, Registry
-from nodegate.settings import Settings
 from nodegate.settings.removed import move_command
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.keys import KeyValues as ConsulKeys
 from nodegate.store.kubernetes.keys import KubernetesKeys
 from nodegate.store.recovery.store import NODES_PREFIX

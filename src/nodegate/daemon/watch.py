@@ -23,7 +23,7 @@ from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.keys.activity import digest
 from nodegate.model import Instant
 from nodegate.ports import system_clock
-from nodegate.settings import CertificateSettings
+from nodegate.settings.sections import CertificateSettings
 
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""

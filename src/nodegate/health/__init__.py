@@ -6,18 +6,3 @@ adds the pool rules and the hysteresis (rise, fall). Findings from other sources
 
 Responses to clients' calls cannot replace probes, because they show neither a node's chain nor its sync flag.
 """
-
-from nodegate.health.evaluation import evaluate_health, restore_since, with_latest_since
-from nodegate.health.formats import parse_version
-from nodegate.health.rules import Finding, assess, criteria_of, format_reasons
-
-__all__ = [
-    "Finding",
-    "assess",
-    "criteria_of",
-    "evaluate_health",
-    "format_reasons",
-    "parse_version",
-    "restore_since",
-    "with_latest_since",
-]

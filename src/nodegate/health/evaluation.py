@@ -59,7 +59,7 @@ from nodegate.model import (
     Status,
 )
 from nodegate.model.health import HEAD_AGE
-from nodegate.settings import HealthSettings
+from nodegate.settings.sections import HealthSettings
 
 DOWN_MAX_AGE_FACTOR = 2
 """The multiple of `max_age` after which a down node's last probe result expires. Probes of down nodes back off, and the

@@ -23,7 +23,7 @@ from nodegate.model import (
     Seconds,
 )
 from nodegate.model.trust import Trust
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 _NO_ROUTING = Routing(config_hash="")
 

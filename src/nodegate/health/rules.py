@@ -27,7 +27,7 @@ from nodegate.health.formats import (
 )
 from nodegate.model import Criteria, Instant, Reading, Seconds, Status
 from nodegate.model.health import HEAD_AGE
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 CHAIN = "chain"
 """The name of the rule against nodes on the wrong chain. It marks a node down immediately, because wrong data is worse

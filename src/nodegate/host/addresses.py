@@ -23,8 +23,8 @@ from nodegate.haproxy.runtime.listeners import wait_for_addresses
 from nodegate.host.doctor.gather.network import LISTEN, tcp_table
 from nodegate.host.takeover import Obstacle
 from nodegate.render.systemd import UNITS
-from nodegate.settings import Settings
 from nodegate.settings.listeners import fit_listeners
+from nodegate.settings.sections import Settings
 
 PROC = Path("/proc")
 

@@ -32,7 +32,7 @@ from nodegate.host.doctor.gather.base import Unknown, show
 from nodegate.host.provision.role.roles.nodehost.files.facts import lineages_of
 from nodegate.host.survey import text_of
 from nodegate.model import Instant
-from nodegate.settings import load_settings
+from nodegate.settings.load import load_settings
 
 CERTBOT = Path("/etc/letsencrypt/live")
 """certbot's directory with the latest certificate per name."""

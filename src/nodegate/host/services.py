@@ -54,7 +54,8 @@ from nodegate.host.survey import (
 from nodegate.host.takeover import NO_ANSWERS, Answers, Obstacle, settle
 from nodegate.render import Rendered
 from nodegate.render.systemd import CONTROL, TRAFFIC, Host, render_systemd
-from nodegate.settings import GatewaySettings, load_settings, relative_files
+from nodegate.settings.load import load_settings, relative_files
+from nodegate.settings.sections import GatewaySettings
 
 CONFIG = Path("/etc/nodegate/nodegate.toml")
 HIDDEN = ("/home/", "/tmp/", "/var/tmp/")  # noqa: S108

@@ -41,8 +41,8 @@ from nodegate.nodes.joining.messages import PoolKey, PoolKeys, capacity_of, memb
 from nodegate.policy.active import Policies
 from nodegate.policy.values import ApiKey, key_hash
 from nodegate.ports import Clock, KeyValues, retention_time, system_clock
-from nodegate.settings import Settings
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.sections import Settings
 from nodegate.store.kubernetes.layout import USAGE_DAYS
 from nodegate.views.models import MembershipRow
 

@@ -23,7 +23,7 @@ from nodegate.model import (
 from nodegate.model.health import HEAD_AGE
 from nodegate.model.lanes import BACKEND_PREFIX, MAIN_LANE, Topology, backend_name
 from nodegate.planner.upstream import Hosts
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 DEPRIORITISED_WEIGHT = 1
 """The HAProxy weight of a deprioritised node. The node gets hardly any clients, but unlike with weight 0 it takes over

@@ -31,8 +31,8 @@ from nodegate.planner.methods import method_entries
 from nodegate.planner.plan import endpoint
 from nodegate.planner.quotas import terms_entries
 from nodegate.planner.upstream import at_verified_url, host_header, key_forms, upstream_of
-from nodegate.settings import Settings
 from nodegate.settings.nodes import KEY, checked_websocket_url
+from nodegate.settings.sections import Settings
 
 MAX_FORMER_HOSTS = 2000
 

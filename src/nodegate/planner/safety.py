@@ -32,7 +32,7 @@ from nodegate.model import (
 from nodegate.model.health import HEAD_AGE
 from nodegate.model.lanes import backend_name
 from nodegate.planner.plan import Key, pool_of
-from nodegate.settings import SafetySettings
+from nodegate.settings.sections import SafetySettings
 
 PANIC = "panic threshold"
 """Name of the safety rule that limits the share of a pool's nodes that may be disabled for their health."""

@@ -31,7 +31,7 @@ from nodegate.model import (
 from nodegate.model.lanes import backend_name, pool_and_lane
 from nodegate.model.runtime_maps import STANDBY
 from nodegate.planner.plan import pool_of
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 MAX_UTILISATION = 0.7
 """A backup tier stops taking overflow when all requests would use at most this share of the better tiers' capacity."""

@@ -19,7 +19,7 @@ from pydantic import (
 )
 
 from nodegate.model.node_errors import ErrorClass
-from nodegate.settings import Section
+from nodegate.settings.checks import Section
 
 PLACEHOLDERS = ("{number}", "{limit}", "{blocks}", "{first}", "{last}")
 

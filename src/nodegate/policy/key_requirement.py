@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from nodegate.policy.active import ActivePolicy
 from nodegate.policy.values import Policy
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 MAX_NAMED_POOLS = 20
 """Maximum number of pool names in one note to the operator; a service catalogue may have thousands."""

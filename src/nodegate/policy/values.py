@@ -26,7 +26,7 @@ from nodegate.model.lanes import (
 )
 from nodegate.policy.error_table import ErrorRule
 from nodegate.policy.patterns import parse_path, parse_pattern
-from nodegate.settings import Section
+from nodegate.settings.checks import Section
 
 Form = Literal["command", "jsonrpc", "rest"]
 Class = Literal["read", "heavy", "write", "pow", "admin"]

@@ -13,9 +13,9 @@ from pydantic import SecretStr
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.base.text.redaction import subprocess_environ
 from nodegate.errors import Unavailable
-from nodegate.settings import ChannelSettings, Settings
-from nodegate.settings.alerts import url_fault
+from nodegate.settings.alerts import ChannelSettings, url_fault
 from nodegate.settings.mail import MailSettings
+from nodegate.settings.sections import Settings
 
 Document = Mapping[str, Any]
 """A notification. docs/reference/alerts.md lists its fields."""

@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 
 from nodegate.base.net.addresses import split_host_port
 from nodegate.render import Rendered, raise_option_errors
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 CONTROL = "nodegate.service"
 TRAFFIC = "nodegate-haproxy.service"

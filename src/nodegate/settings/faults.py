@@ -8,7 +8,8 @@ from functools import partial
 from pathlib import Path
 
 from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
-from nodegate.base.documents import Document, KeyPath
+from nodegate.base.documents import Document
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.files.pem import check_plain, read_ca_bundle, read_chain, read_pem
 from nodegate.base.files.text import UnusableFile, is_missing, read_text
 from nodegate.base.net.addresses import is_address, split_host_port

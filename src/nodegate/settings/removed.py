@@ -9,7 +9,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from nodegate.base.documents import KeyPath
+from nodegate.base.documents.lines import KeyPath
 from nodegate.settings.registry import REPLICATED, RegistrySettings
 
 _REMOVED = {

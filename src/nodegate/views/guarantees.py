@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.model import Snapshot
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.views.cluster import GatewaysDocument
 
 _EFFECT = "filters and monotonic reads do not follow a client to"

@@ -23,7 +23,8 @@ from nodegate.model import (
     Status,
 )
 from nodegate.model.validators import RegistrationState
-from nodegate.settings import ProviderSettings, Scalar
+from nodegate.settings.checks import Scalar
+from nodegate.settings.nodes import ProviderSettings
 
 
 class View(BaseModel):

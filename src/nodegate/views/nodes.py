@@ -34,7 +34,7 @@ from nodegate.model.node_alias import alias
 from nodegate.model.reach import Reach
 from nodegate.model.suspensions import Suspension
 from nodegate.model.trust import is_on_probation, owner_of
-from nodegate.settings import ProviderSettings
+from nodegate.settings.nodes import ProviderSettings
 from nodegate.views.calls import method_errors, rescues_view
 from nodegate.views.costs import usage_fields
 from nodegate.views.models import (

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from pydantic import Field
 
-from nodegate.settings import Scalar
+from nodegate.settings.checks import Scalar
 from nodegate.views.models import View
 
 

@@ -10,8 +10,9 @@ from pydantic import Field
 from nodegate.base.net.addresses import host_port, is_loopback, split_host_port
 from nodegate.base.text.formats import age, iso, milliseconds, plural, readable, span
 from nodegate.model import DeprioritisedReason, Instant, Node, PoolView, Snapshot, Status, by_pool
-from nodegate.settings import Settings, routes_of
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.pools import routes_of
+from nodegate.settings.sections import Settings
 from nodegate.views.calls import failed_attempts, rescues_view
 from nodegate.views.cluster import GatewaysDocument
 from nodegate.views.models import (

@@ -12,7 +12,9 @@ from nodegate.errors import NodegateError
 from nodegate.model import Instant, Node, Snapshot
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.client import ConsulClient
 from support import until
 from support.cluster.consul import ConsulAgent, consul_binary

@@ -19,7 +19,7 @@ from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.model import Change, ChangeKind, Plan
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import free_port, until
 from support.certificates import Authority
 from support.cluster.haproxy_peers import show_peers, until_learned

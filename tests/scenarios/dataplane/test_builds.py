@@ -19,7 +19,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.internals import scratch, trial
 from nodegate.haproxy.runtime.internals.exercises import EXERCISES
 from nodegate.model import ChangeKind
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.dataplane.builds import altered, labelled, without_symbol
 from support.dataplane.dataplane_support import Rig, server
 from support.dataplane.haproxies import ALL_VERSIONS, haproxy

@@ -31,7 +31,7 @@ from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.model import Change, ChangeKind, ServerState, Traffic
 from nodegate.model.runtime_maps import SECRETS, STANDBY
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import (
@@ -894,7 +894,7 @@ PARENT = """
 import asyncio, json, sys
 from pathlib import Path
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.model import Traffic
 driver = HaproxyDriver(Settings.model_validate(json.loads(sys.argv[1])), Path(sys.argv[2]))
 shape = driver.static_config(["main"], {"main": Traffic(method_key="command", idempotent=frozenset(["getNodeInfo", "findTransactions"]))})

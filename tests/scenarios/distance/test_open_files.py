@@ -16,7 +16,7 @@ from nodegate.model import Answer, Node, Question
 from nodegate.nodes.probe.connections import MAX_IDLE, raise_file_limit
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 pytestmark = pytest.mark.scenario
 

@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
-from nodegate.settings import RegistrySettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.kubernetes.layout import role_rules
 from support import free_port, until_sync
 from support.certificates import Authority

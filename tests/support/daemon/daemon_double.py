@@ -49,7 +49,7 @@ from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.pools import compile_policy
 from nodegate.policy.difference import differences
 from nodegate.policy.document import LoadedPolicy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.store.losses import loss_of
 from nodegate.views.cluster import GatewaysDocument
 from nodegate.views.events import AlertsDocument

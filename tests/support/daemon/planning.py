@@ -13,7 +13,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.health.facts import ReconcileFacts
 from nodegate.model import FleetHealth, Instant, Inventory, Node, Routing
 from nodegate.planner.lanes import main_lane
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 NOW = Instant(1000.0)
 BARE = replace(

@@ -16,8 +16,8 @@ from nodegate.errors import NodegateError
 from nodegate.lab.server import NodeServer
 from nodegate.model import FleetHealth, Instant, NodeHealth, Snapshot, Status
 from nodegate.model.suspensions import Suspension
-from nodegate.settings import Settings
 from nodegate.settings.mail import MailSettings
+from nodegate.settings.sections import Settings
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.queries import save
 from nodegate.web.portal.records import Registration, State

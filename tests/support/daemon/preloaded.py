@@ -23,7 +23,7 @@ from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.web.api.app import api_router
 from support.daemon.forking import MAX_REPORT_BYTES, request_fork, serve
 

@@ -33,7 +33,7 @@ from nodegate.model import (
 )
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.relay.cache import admission, anchors, reader, rechecks, state, writer
-from nodegate.settings import CacheSettings
+from nodegate.settings.cache import CacheSettings
 from support import until
 from support.dataplane.dataplane_support import Request, Response, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig, running_relay

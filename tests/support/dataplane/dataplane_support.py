@@ -16,7 +16,7 @@ from typing import Any
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.model import Change, ChangeKind, Plan, Routing, Server, ServerState, Traffic
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import TEST_TIMEOUT, free_port, remove_folder, state_folder, until
 
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo", "findTransactions"}))

@@ -11,7 +11,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def policy(kind: str = "iri", toml: str = "") -> EnforcedPolicy:

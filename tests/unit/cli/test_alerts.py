@@ -18,7 +18,7 @@ from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.daemon_double import T0, Command, DaemonDouble
 
 SETTINGS = Settings.model_validate(

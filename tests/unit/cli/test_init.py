@@ -9,7 +9,7 @@ import pytest
 from nodegate.base.documents import load
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
-from nodegate.settings import load_settings
+from nodegate.settings.load import load_settings
 from support import TEST_TIMEOUT
 from support.daemon.daemon_double import Command
 

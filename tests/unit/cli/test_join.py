@@ -7,7 +7,7 @@ import pytest
 from nodegate.cli.join.choices import matching_pool, public_url
 from nodegate.errors import BadDocument, Refused
 from nodegate.nodes.joining.messages import Offer
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.views.models import PoolRow
 from nodegate.views.status import endpoints_of
 

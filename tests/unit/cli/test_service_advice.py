@@ -13,7 +13,7 @@ from nodegate.cli import run
 from nodegate.errors import ORIGIN_FILE, install_command
 from nodegate.host.addresses import taken_addresses
 from nodegate.host.services import copy_environment
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import free_port
 
 

@@ -13,7 +13,7 @@ from nodegate.cli.up import _second_gateway_options, free_address
 from nodegate.daemon import wiring
 from nodegate.errors import Conflict
 from nodegate.model import Change, ChangeKind, Plan
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import free_port
 from support.daemon.daemon_double import Command, DaemonDouble, Done, a_server
 

@@ -36,7 +36,7 @@ from nodegate.model import (
     Reading,
     Status,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 HEIGHT = 19_000_400
 DIGESTS = {"n0": "79a9c12ee1aca6d3", "n1": "8fbbd3b6659f038d", "n3": "813ec70635cd4bdf"}

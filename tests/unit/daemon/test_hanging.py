@@ -28,7 +28,7 @@ from nodegate.model import (
     Snapshot,
     Status,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import running, until
 
 

@@ -19,7 +19,8 @@ from nodegate.model.trust import is_on_probation, owner_of
 from nodegate.nodes.records.node import StoredNode, read_stored, write_record
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.ports import Entry
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.recovery.store import NODES_PREFIX
 from nodegate.store.sqlite import SqliteKeys
 from nodegate.trust import suspensions

@@ -23,7 +23,7 @@ from nodegate.policy.compiler.pools import compile_policy
 from nodegate.policy.reasons import BANNABLE_RULES, GATEWAY_RESPONSES, RULES
 from nodegate.policy.values import Policy
 from nodegate.ports import Conventions
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 class Obedient:

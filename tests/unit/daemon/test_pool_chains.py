@@ -8,9 +8,9 @@ import pytest
 
 from nodegate.daemon import pool_chains
 from nodegate.daemon.pool_chains import ChainMemory
-from nodegate.health import evaluate_health
+from nodegate.health.evaluation import evaluate_health
 from nodegate.model import Criteria, Instant, Node, Observation, Reading, Seconds
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.planning import facts_of
 
 

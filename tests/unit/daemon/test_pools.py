@@ -17,7 +17,7 @@ from nodegate.model import (
     Provider,
     Standing,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.daemon_double import T0, a_verdict, an_iri
 from support.daemon.planning import facts_of
 

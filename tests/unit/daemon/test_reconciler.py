@@ -47,7 +47,8 @@ from nodegate.model import (
 from nodegate.model.routes import Route
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.nodes.probe import worker
-from nodegate.settings import CacheSettings, Settings
+from nodegate.settings.cache import CacheSettings
+from nodegate.settings.sections import Settings
 from support.daemon.daemon_double import DaemonDouble
 
 

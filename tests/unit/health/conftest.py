@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.health import evaluate_health
+from nodegate.health.evaluation import evaluate_health
 from nodegate.model import (
     Criteria,
     Failure,
@@ -24,7 +24,7 @@ from nodegate.model import (
     Seconds,
     Status,
 )
-from nodegate.settings import HealthSettings, Settings
+from nodegate.settings.sections import HealthSettings, Settings
 from support.daemon.planning import facts_of
 
 REFUSED = Failure(kind=FailureKind.REFUSED, text="connection refused")

@@ -21,7 +21,7 @@ from nodegate.model import (
     Status,
 )
 from nodegate.model.lanes import backend_name
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 POOLS = ("one", "two")
 NODES = tuple(Node(id=pool, url="http://192.0.2.1", kind="evm", pool=pool) for pool in POOLS)

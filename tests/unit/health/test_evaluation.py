@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.health import restore_since
+from nodegate.health.evaluation import restore_since
 from nodegate.model import Failure, FleetHealth, Instant, NodeHealth, Reading, Status
 
 Build = Callable[..., Any]

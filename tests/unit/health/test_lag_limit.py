@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from nodegate.health import criteria_of
+from nodegate.health.rules import criteria_of
 from nodegate.kinds import adapter_of
 from nodegate.model import Criteria, Instant, Reading, Seconds, Status
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 Build = Callable[..., Any]
 EVM = adapter_of("evm").criteria

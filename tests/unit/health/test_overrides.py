@@ -20,7 +20,7 @@ from nodegate.model import (
 )
 from nodegate.nodes.catalog import Check
 from nodegate.nodes.fabio.nodes import convert_instances
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from support.daemon.planning import facts_of
 from support.dataplane.fabio_rig import instance
 

@@ -7,12 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nodegate.health import assess, criteria_of, parse_version
-from nodegate.health.formats import listed, quoted, short
-from nodegate.health.rules import RULES, sync_progress
+from nodegate.health.formats import listed, parse_version, quoted, short
+from nodegate.health.rules import RULES, assess, criteria_of, sync_progress
 from nodegate.kinds import adapter_of
 from nodegate.model import Criteria, Instant, Reading, Seconds, Status
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 HEALTHY = Reading(
     height=1204,

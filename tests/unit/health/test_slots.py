@@ -5,7 +5,7 @@ import json
 import pytest
 
 from nodegate.chains.beacon import FINALITY, PEERS, SYNCING, Beacon
-from nodegate.health import evaluate_health
+from nodegate.health.evaluation import evaluate_health
 from nodegate.model import Answer, Node, Observation, Seconds, Status
 from support.daemon.planning import facts_of
 

@@ -16,7 +16,7 @@ from nodegate.model import (
     Reading,
     Seconds,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 NOW = Instant(1000.0)
 BACKUP = Node(id="backup", url="https://rpc.example/{key}", kind="evm", key="env:KEY", tier=2)

@@ -14,7 +14,8 @@ from nodegate.keys.formats import PLANS_PREFIX, PREFIX, encode
 from nodegate.keys.store import KeyStore
 from nodegate.model import Instant
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.sqlite import SqliteKeys
 
 CLOCK = SystemClock()

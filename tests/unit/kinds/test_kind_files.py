@@ -26,7 +26,7 @@ from nodegate.kinds.policies import idempotent_methods, load_policy
 from nodegate.model import Answer, BlockRef, Node, Question, Reading, Responses, Seconds
 from nodegate.policy.check import require_valid
 from nodegate.ports import BlockReader
-from nodegate.settings import load_settings, relative_files
+from nodegate.settings.load import load_settings, relative_files
 from support.nodes.near import KIND_FILE, NearNode
 
 NODE = Node(id="a", url="http://a", kind="near")

@@ -24,7 +24,9 @@ from nodegate.nodes.registry.consul.convert import import_services
 from nodegate.nodes.registry.consul.services import definition
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.watch import SourceList, update_list
-from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings, SourceSettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings, SourceSettings
+from nodegate.settings.sections import ProbeSettings, Settings
 from nodegate.views.nodes import node_rows
 from nodegate.views.trust import trust_notes
 from support.daemon.daemon_double import DaemonDouble

@@ -10,7 +10,7 @@ from nodegate.nodes.records.lists.read import read_list
 from nodegate.nodes.records.node import new_node, write_record
 from nodegate.nodes.sources.watch import SourceList, update_list
 from nodegate.nodes.sources.workload import Port, node_at
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 
 NODE = {"kind": "evm", "url": "http://192.0.2.1:8545"}
 PASSWORD = {"url": "http://staker:secret@192.0.2.1:8545"}

@@ -29,7 +29,7 @@ from nodegate.planner.diff import applied, diff
 from nodegate.planner.plan import desired_routing
 from nodegate.planner.safety import withhold_unsafe
 from nodegate.planner.tiers import Overflow, with_tiers
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.planning import NOW, a_shape, facts_of
 
 

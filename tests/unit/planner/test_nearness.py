@@ -27,7 +27,8 @@ from nodegate.planner.nearness import NearnessByTier, distant_nodes, update_near
 from nodegate.planner.plan import desired_routing
 from nodegate.planner.steps import assign_roles
 from nodegate.planner.third_parties import with_probation_cap
-from nodegate.settings import PoolSettings, Settings
+from nodegate.settings.pools import PoolSettings
+from nodegate.settings.sections import Settings
 from support.daemon.planning import NOW, a_shape, facts_of
 
 MAXCONN = 20

@@ -23,7 +23,7 @@ from nodegate.model import (
 from nodegate.model.runtime_maps import HOST_ONLY, MASK_KEY, SECRETS, WHOLE_PATH
 from nodegate.planner.providers import custom_header_names, rewritten_nodes, with_upstreams
 from nodegate.planner.upstream import Hosts, upstream_of
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.planning import a_shape, facts_of
 
 EVM = Traffic(method_key="method", api_path="/v1/chain/evm", socket_path="/v1/chain/evm/ws")

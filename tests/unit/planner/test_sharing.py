@@ -9,7 +9,7 @@ from nodegate.model import FleetHealth, Instant, Inventory, Node
 from nodegate.model.routes import Route, Target
 from nodegate.nodes.fabio.nodes import convert_instances
 from nodegate.planner.sharing import SharedRoutes, assign_route_pools
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from support.dataplane.fabio_rig import instance, shared
 
 

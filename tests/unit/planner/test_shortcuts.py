@@ -25,7 +25,7 @@ from nodegate.planner import plan
 from nodegate.planner.diff import applied
 from nodegate.planner.plan import Settled, desired_routing
 from nodegate.planner.steps import plan_changes
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.planning import NOW, a_shape, facts_of
 
 NAMES = ("a", "b", "c")

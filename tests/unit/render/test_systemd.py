@@ -13,7 +13,7 @@ import pytest
 
 from nodegate.errors import BadDocument
 from nodegate.render.systemd import Host, render_systemd
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 from support.packages import needs_program
 
 HOST = Host(program=shutil.which("true") or "/bin/true")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from nodegate.settings import Settings
 from nodegate.settings.changes import RESTART_KEYS, reloadable, setting_changes
+from nodegate.settings.sections import Settings
 
 
 def node(name: str, **more: Any) -> dict[str, Any]:

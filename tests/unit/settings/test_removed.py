@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.errors import BadDocument
-from nodegate.settings import load_settings
+from nodegate.settings.load import load_settings
 
 
 @pytest.mark.parametrize(

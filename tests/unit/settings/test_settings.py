@@ -19,20 +19,11 @@ from contract.nodes import paths, urls
 from nodegate.base.documents import parse
 from nodegate.errors import BadDocument
 from nodegate.kinds import adapters
-from nodegate.settings import (
-    GatewaySettings,
-    NodeSettings,
-    PoolSettings,
-    ProbeSettings,
-    ScalingSettings,
-    Settings,
-    checked_url,
-    default_id,
-    load_settings,
-    relative_files,
-    routes_of,
-)
-from nodegate.settings.checks import checked_address, checked_host, checked_name, checked_path
+from nodegate.settings.checks import checked_address, checked_host, checked_name, checked_path, checked_url
+from nodegate.settings.load import load_settings, relative_files
+from nodegate.settings.nodes import NodeSettings, default_id
+from nodegate.settings.pools import PoolSettings, ScalingSettings, routes_of
+from nodegate.settings.sections import GatewaySettings, ProbeSettings, Settings
 
 Write = Callable[..., Path]
 

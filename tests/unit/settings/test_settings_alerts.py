@@ -7,7 +7,7 @@ import pytest
 from nodegate.base.documents import load
 from nodegate.errors import BadDocument
 from nodegate.monitoring.alerting.defaults import rules_of
-from nodegate.settings import load_settings
+from nodegate.settings.load import load_settings
 
 
 def file(tmp_path: Path, text: str) -> Path:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from nodegate.errors import BadDocument
-from nodegate.settings import load_settings
 from nodegate.settings.fabio import FabioSettings, htpasswd_users, read_htpasswd, read_users
+from nodegate.settings.load import load_settings
 
 GOOD = "$6$saltsalt$abcDEF./123"
 APR1 = "$apr1$TqI9WECO$LHZB2DqRlk9nObiB6vJG9."

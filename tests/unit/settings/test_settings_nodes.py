@@ -13,8 +13,8 @@ from pydantic import ValidationError
 
 from nodegate.base.text.redaction import looks_secret, without_secrets
 from nodegate.errors import BadDocument
-from nodegate.settings import NodeSettings, load_settings
-from nodegate.settings.nodes import extract_key, provider_value
+from nodegate.settings.load import load_settings
+from nodegate.settings.nodes import NodeSettings, extract_key, provider_value
 
 DRAWN = "0123456789abcdef0123456789abcdef"
 PLACE = {"url": "https://eth.example.org/v3/{key}", "key": "env:EXAMPLE_KEY"}

@@ -10,7 +10,8 @@ from pydantic import SecretStr, ValidationError
 
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.nodes.registry.make import make_client
-from nodegate.settings import RegistrySettings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.registry import RegistrySettings
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nodegate.model import Instant, Routing, Running, Snapshot
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.views.guarantees import guarantee_notes
 

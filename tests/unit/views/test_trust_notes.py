@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.model import Intent, Node, Ownership, Source
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.views.trust import trust_notes
 
 OWN_CA = {"peers": "192.0.2.1:14268", "peers_certificate": "gateway.pem", "peers_ca": "ca.pem"}

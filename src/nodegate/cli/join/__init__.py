@@ -17,7 +17,7 @@ from nodegate.cli.shared.output import note
 from nodegate.errors import BadDocument, NotFound, Unavailable
 from nodegate.nodes.joining.messages import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
 from nodegate.nodes.joining.pool_page import PoolPage
-from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_url
 from nodegate.settings.mail import checked_mailbox
 from nodegate.views.state_index import state_index_advice
 

@@ -25,8 +25,7 @@ from nodegate.model import Seconds
 from nodegate.nodes.neighbours.clients import Node, NotApplied, node
 from nodegate.nodes.neighbours.tracks import list_document
 from nodegate.nodes.neighbours.values import NodeKind, validate_token, validate_uris
-from nodegate.settings import checked_url
-from nodegate.settings.checks import checked_address
+from nodegate.settings.checks import checked_address, checked_url
 
 T = TypeVar("T")
 

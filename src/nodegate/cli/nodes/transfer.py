@@ -106,7 +106,8 @@ def _for_consul(daemon: AdminClient, pool: str | None, tag_prefix: str) -> str:
     """Format all nodes as JSON for `consul services register`. Prints a note for each node that is marked for draining
     or removal, because Consul cannot represent that."""
     from nodegate.nodes.registry.consul.convert import service_definitions
-    from nodegate.settings import ProbeSettings, RegistrySettings
+    from nodegate.settings.registry import RegistrySettings
+    from nodegate.settings.sections import ProbeSettings
     from nodegate.views.nodes import record_of
 
     nodes = [record_of(row) for row in _without_suspended(_declared(daemon, pool))]
@@ -261,7 +262,8 @@ def _read_consul(source: str, token_file: Path | None, tls_ca: Path | None, tag_
     from nodegate.nodes.records.node import NodeDocument, document_of
     from nodegate.nodes.registry.consul.convert import import_services
     from nodegate.nodes.registry.make import make_client
-    from nodegate.settings import FabioSettings, RegistrySettings
+    from nodegate.settings.fabio import FabioSettings
+    from nodegate.settings.registry import RegistrySettings
 
     try:
         settings = RegistrySettings.model_validate(

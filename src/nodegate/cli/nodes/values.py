@@ -134,7 +134,7 @@ class ProviderOptions:
 
 def merge_provider(known: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any] | None:
     """Merge `given` into a record's `provider` table; None if the result is empty."""
-    from nodegate.settings import provider_value
+    from nodegate.settings.nodes import provider_value
 
     merged = {**known, **{name: provider_value(name, value) for name, value in given.items()}}
     return {name: value for name, value in merged.items() if value} or None

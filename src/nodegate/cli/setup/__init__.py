@@ -19,7 +19,7 @@ from nodegate.host.provision.rebased import Release
 from nodegate.host.services import begin_as_root
 from nodegate.host.setup import machine, preflight
 from nodegate.host.setup.answers import Answers, read_answers
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 EXIT_UNFINISHED = 1
 

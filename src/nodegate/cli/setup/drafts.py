@@ -33,9 +33,10 @@ from nodegate.host.setup import edits, machine, plan
 from nodegate.host.setup.answers import Answers
 from nodegate.host.setup.machine import FLEET
 from nodegate.model.companions import LABEL
-from nodegate.settings import Settings, load_settings
 from nodegate.settings.companions import companion_pools
+from nodegate.settings.load import load_settings
 from nodegate.settings.nodes import NodeSettings
+from nodegate.settings.sections import Settings
 from nodegate.views.status import endpoints_of
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ from nodegate.errors import NodegateError, NotFound
 from nodegate.host.setup.answers import Answers
 from nodegate.nodes.joining.messages import key_name_prefix
 from nodegate.nodes.joining.pool_page import PoolPage
-from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_url
 from nodegate.views.models import MembershipRow
 
 

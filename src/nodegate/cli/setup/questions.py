@@ -24,7 +24,8 @@ from nodegate.kinds.detect import candidates, description, is_node
 from nodegate.model import Reading
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import likely_ports
-from nodegate.settings import ProbeSettings, Settings, checked_url
+from nodegate.settings.checks import checked_url
+from nodegate.settings.sections import ProbeSettings, Settings
 
 Page = Annotated[str, AfterValidator(checked_url)]
 

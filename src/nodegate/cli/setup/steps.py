@@ -42,7 +42,8 @@ from nodegate.model import Failure, Node, Reading
 from nodegate.model.companions import url_at_port
 from nodegate.nodes.probe.detect import detect
 from nodegate.render.systemd import CONTROL
-from nodegate.settings import ProbeSettings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.sections import ProbeSettings
 from nodegate.views.state_index import snapshot_advice
 
 CALL_TIMEOUT = 30.0

@@ -9,7 +9,8 @@ from nodegate.base.chains import COMPANION_KIND, PRIMARY_KIND
 from nodegate.base.net.addresses import url_host_port
 from nodegate.cli.shared.detection import NamedNode
 from nodegate.model.companions import LABEL
-from nodegate.settings import NodeSettings, Settings
+from nodegate.settings.nodes import NodeSettings
+from nodegate.settings.sections import Settings
 
 
 def split_grpc_only(nodes: Sequence[NamedNode]) -> tuple[list[NamedNode], list[NamedNode]]:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodegate.daemon.state import StateDir, default_state_dir
 from nodegate.errors import BadDocument, Unavailable
-from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_url
 
 ADMIN_PORT = 9780
 """The admin API's default port."""

@@ -24,8 +24,8 @@ from nodegate.model import Failure, Node, Reading, Scalar, Secret
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import find_grpc
 from nodegate.nodes.registry.keys import read_key
-from nodegate.settings import ProbeSettings
 from nodegate.settings.nodes import KEY
+from nodegate.settings.sections import ProbeSettings
 
 T = TypeVar("T")
 

@@ -19,8 +19,10 @@ from nodegate.model import Node
 from nodegate.nodes.records.node import declared_nodes
 from nodegate.nodes.sources.make import make_sources
 from nodegate.ports import NodeSource
-from nodegate.settings import NodeSettings, Settings, load_settings
 from nodegate.settings.checks import checked_node_url
+from nodegate.settings.load import load_settings
+from nodegate.settings.nodes import NodeSettings
+from nodegate.settings.sections import Settings
 
 M = TypeVar("M", bound=BaseModel)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from nodegate.base.files.private import read_private, write_private
 from nodegate.errors import NodegateError, Unavailable
 from nodegate.nodes.registry.make import CACHE_FILE, REPLICATED_FILE, SQLITE_FILE
-from nodegate.settings import RegistrySettings
+from nodegate.settings.registry import RegistrySettings
 
 log = logging.getLogger("nodegate.cluster")
 

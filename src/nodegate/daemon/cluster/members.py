@@ -26,7 +26,7 @@ from nodegate.base.net.addresses import (
 from nodegate.errors import Malformed, NodegateError
 from nodegate.haproxy.config.firewall.identity import Comparison
 from nodegate.model import FleetHealth, Instant, Node, Seconds, Snapshot, Status
-from nodegate.settings import ClusterSettings, Settings
+from nodegate.settings.sections import ClusterSettings, Settings
 
 PASSING = "passing"
 MAX_META_BYTES = 512

@@ -29,7 +29,7 @@ from nodegate.daemon.cluster.members import (
 from nodegate.errors import Malformed, NodegateError, Unavailable
 from nodegate.model import Seconds
 from nodegate.ports import Clock
-from nodegate.settings import ClusterSettings
+from nodegate.settings.sections import ClusterSettings
 from nodegate.store.consul.client import ConsulClient, quote_segment
 
 log = logging.getLogger("nodegate.cluster")

@@ -32,7 +32,7 @@ from nodegate.relay.cache.state import (
 from nodegate.relay.cache.store import open_backend
 from nodegate.relay.cache.writer import mark_deletion
 from nodegate.relay.known_calls import LOGS
-from nodegate.settings import CacheSettings
+from nodegate.settings.cache import CacheSettings
 from nodegate.trust.disputes import Disputes
 from nodegate.views.cache import PersistentFigures
 

@@ -12,8 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from nodegate.base.process import programs
 from nodegate.errors import Malformed, Unavailable
 from nodegate.planner.scaling.values import Action, ScalingDecision, ScalingFacts
-from nodegate.settings import Scalar
-from nodegate.settings.checks import NodeUrl
+from nodegate.settings.checks import NodeUrl, Scalar
 
 VERSION = 1
 MAX_OUTPUT_BYTES = 65_536

@@ -35,20 +35,18 @@ from nodegate.monitoring.telemetry.logs import LogEvent, record
 from nodegate.nodes.records.node import new_node
 from nodegate.nodes.records.pools import conflicts
 from nodegate.planner import scaling
-from nodegate.planner.scaling import (
+from nodegate.planner.scaling.decide import RateMeter
+from nodegate.planner.scaling.ledger import is_own, read_ledgers, write_ledgers
+from nodegate.planner.scaling.values import (
     Action,
     Ledger,
     ManagedNode,
     Member,
     Phase,
-    RateMeter,
     ScalingDecision,
     ScalingFacts,
-    is_own,
-    read_ledgers,
-    write_ledgers,
 )
-from nodegate.settings import ScalingSettings
+from nodegate.settings.pools import ScalingSettings
 from nodegate.views.scaling import NextRequest, OwnNode, ScalingDocument, ScalingRow
 
 

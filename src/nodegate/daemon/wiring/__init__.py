@@ -22,7 +22,7 @@ from nodegate.daemon.wiring.supervisor import Supervisor
 from nodegate.errors import Refused, Unavailable
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.registry.make import REPLICATED_FILE
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.store.migrations import migrate_files
 
 GC_THRESHOLDS = (20_000, 20, 20)

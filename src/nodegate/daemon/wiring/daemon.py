@@ -68,7 +68,7 @@ from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.ports import clock_error
 from nodegate.relay.guards import Guards
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.store.sqlite import SqliteKeys
 from nodegate.trust import suspensions
 from nodegate.trust.audit_service import Audits

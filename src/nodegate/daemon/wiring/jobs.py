@@ -16,7 +16,7 @@ from nodegate.haproxy.runtime.logpipe import AccessLog
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.ports import Clock
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 log = logging.getLogger("nodegate.daemon")
 

@@ -37,8 +37,8 @@ from nodegate.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.probe.inspection import require_readable
-from nodegate.settings import Settings
 from nodegate.settings.changes import reloadable, setting_changes
+from nodegate.settings.sections import Settings
 from nodegate.views.reload import ReloadDocument
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from nodegate.haproxy.config.providers import host_header, key_mask, quotas, rew
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
 from nodegate.model.lanes import MAIN_LANE
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """The `bind` options of the runtime socket. They give its owner admin rights, including the right to take over

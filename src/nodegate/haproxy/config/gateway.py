@@ -16,7 +16,8 @@ from nodegate.haproxy.config.service_routes.maps import Services
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
 from nodegate.model import Traffic
-from nodegate.settings import PoolSettings, Settings, routes_of
+from nodegate.settings.pools import PoolSettings, routes_of
+from nodegate.settings.sections import Settings
 
 
 @dataclass(frozen=True)

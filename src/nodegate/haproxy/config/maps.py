@@ -11,7 +11,7 @@ from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
 from nodegate.haproxy.contract.paths import METHODS, ROUTES
 from nodegate.model.runtime_maps import ISSUERS, STANDBY
-from nodegate.settings import routes_of
+from nodegate.settings.pools import routes_of
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:

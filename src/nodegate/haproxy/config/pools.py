@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.model.lanes import MAIN_LANE
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def other_lanes(guarded: GuardedPools, pool: str) -> tuple[str, ...]:

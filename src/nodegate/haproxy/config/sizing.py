@@ -8,7 +8,7 @@ from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.model import Traffic
-from nodegate.settings import GatewaySettings, Settings
+from nodegate.settings.sections import GatewaySettings, Settings
 
 MIB = 2**20
 

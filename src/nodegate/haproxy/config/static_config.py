@@ -24,7 +24,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.model import Server, Traffic
 from nodegate.model.lanes import MAIN_LANE, TRUSTED_SUFFIX, Topology, backend_name
 from nodegate.model.routes import PlacedRoute
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

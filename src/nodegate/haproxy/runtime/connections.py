@@ -19,7 +19,7 @@ from nodegate.haproxy.runtime.exclusions import bans_of, exclusions_of
 from nodegate.haproxy.runtime.lifecycle import read_load
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import read_counter
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 
 class ClientConnections:

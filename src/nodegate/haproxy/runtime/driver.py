@@ -70,8 +70,8 @@ from nodegate.model import Change, ChangeKind, Heights, Plan, Routing, Running, 
 from nodegate.model.node_heights import PoolHeights
 from nodegate.model.runtime_maps import SECRETS
 from nodegate.model.trust import Trust
-from nodegate.settings import Settings
 from nodegate.settings.fabio import read_users
+from nodegate.settings.sections import Settings
 
 log = logging.getLogger("nodegate.dataplane")
 

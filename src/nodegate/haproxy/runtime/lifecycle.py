@@ -29,7 +29,7 @@ from nodegate.haproxy.runtime.served_certificate import ServedCertificate
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, write_text
 from nodegate.model import Routing
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 log = logging.getLogger("nodegate.dataplane")
 

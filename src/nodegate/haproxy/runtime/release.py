@@ -25,7 +25,8 @@ from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
 from nodegate.model.lanes import TRUSTED_SUFFIX, Topology, backend_name, pool_and_lane
-from nodegate.settings import PoolSettings, Settings
+from nodegate.settings.pools import PoolSettings
+from nodegate.settings.sections import Settings
 
 MAX_REMEMBERED_MOVES = 2000
 """How many requests are remembered after being moved off a hung node, so that none is moved twice. This is enough,

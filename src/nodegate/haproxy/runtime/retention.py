@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from nodegate.haproxy.config.static_config import StaticConfig
-from nodegate.settings import Settings, routes_of
+from nodegate.settings.pools import routes_of
+from nodegate.settings.sections import Settings
 
 MAX_OLD_WORKERS = 24
 

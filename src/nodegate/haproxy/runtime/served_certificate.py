@@ -13,7 +13,7 @@ from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER, make_placeholder, read_certificate
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import read_text, write_text
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 log = logging.getLogger("nodegate.dataplane")
 

@@ -16,7 +16,7 @@ from nodegate.host.doctor.facts import Expect, State
 from nodegate.host.doctor.run import Audit
 from nodegate.host.rules import BY_ID, WANTED
 from nodegate.kinds import adapters
-from nodegate.settings import Section
+from nodegate.settings.checks import Section
 
 
 class ExpectSection(Section):

@@ -17,7 +17,7 @@ from pydantic import AfterValidator, Field, model_validator
 from nodegate.host.provision.kinds import KINDS
 from nodegate.host.provision.rebased import Release
 from nodegate.host.rules import WANTED
-from nodegate.settings import Section
+from nodegate.settings.checks import Section
 from nodegate.settings.mail import checked_mailbox
 
 Port = Annotated[int, Field(ge=1, le=65535)]

@@ -11,7 +11,7 @@ from nodegate.base.net.addresses import is_loopback, split_host_port
 from nodegate.host.provision.document import Fleet, Host, Opening
 from nodegate.host.provision.reading import own_address, required_address
 from nodegate.host.rules import WANTED
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 GOSSIP_PORT = 8301
 SERVER_PORT = 8300

@@ -16,8 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TypeVar
 
-from nodegate.base.documents import KeyPath
-from nodegate.base.documents.lines import explain_json_error
+from nodegate.base.documents.lines import KeyPath, explain_json_error
 from nodegate.base.files.pem import check_plain
 from nodegate.base.files.text import UnusableFile, read_bytes, read_text, text_of
 from nodegate.errors import BadDocument, Fault
@@ -31,7 +30,8 @@ from nodegate.host.provision.rebased import TOOL
 from nodegate.host.provision.rotation import Rotation
 from nodegate.host.provision.secrets import Secrets, load_secrets, secrets_path
 from nodegate.host.provision.wheel import own_wheel
-from nodegate.settings import Settings, load_settings
+from nodegate.settings.load import load_settings
+from nodegate.settings.sections import Settings
 
 T = TypeVar("T")
 _KEY = re.compile(r"((?:ssh|ecdsa|sk-ssh|sk-ecdsa)-[a-z0-9@.-]+) ([A-Za-z0-9+/=]{40,})( [^\x00-\x1f]*)?")

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
-from nodegate.base.documents import Document, KeyPath, load, validate
+from nodegate.base.documents import Document, load, validate
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.net.addresses import is_address
 from nodegate.errors import BadDocument
 from nodegate.host.provision.acl import member_name

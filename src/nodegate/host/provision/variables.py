@@ -16,7 +16,7 @@ from nodegate.host.rules import role_variables
 from nodegate.render.keepalived import Vrrp, render_keepalived
 from nodegate.render.systemd import CONTROL, JIT_DROP_INS, TRAFFIC, render_systemd
 from nodegate.render.systemd import Host as Machine
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 WHEEL = "/var/lib/nodehost/"
 GATEWAY = "/opt/nodegate"

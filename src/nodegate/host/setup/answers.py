@@ -9,7 +9,7 @@ import tomlkit
 from nodegate.base.documents import load, validate
 from nodegate.base.files import write
 from nodegate.host.provision.document import Domain, Mailbox
-from nodegate.settings import Section
+from nodegate.settings.checks import Section
 
 FILE = Path("/etc/nodegate/setup.toml")
 

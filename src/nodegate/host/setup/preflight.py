@@ -15,7 +15,7 @@ from nodegate.host.provision.role.roles.nodehost.files import refusals
 from nodegate.host.provision.run import ROLE
 from nodegate.host.rules import WANTED, role_variables
 from nodegate.host.setup import machine
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 UNCHANGED = "Nothing is changed."
 _WEB_PORTS = re.compile(r":(80|443)\b")

@@ -9,7 +9,8 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, JsonValue, model_validator
 
-from nodegate.base.documents import Document, KeyPath, validate
+from nodegate.base.documents import Document, validate
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.text.placeholders import HEIGHT_PLACEHOLDERS, HEX_HEIGHT, NULL, PREVIOUS, placeholders_in
 from nodegate.errors import BadDocument
 from nodegate.settings.checks import PathPrefix, Section

@@ -12,7 +12,7 @@ from nodegate.monitoring.alerting.outboxes import ChannelOutbox
 from nodegate.monitoring.alerting.remedies import remedy_of
 from nodegate.monitoring.alerting.rules import Alert, Alerts, Rule, Silence, muted
 from nodegate.monitoring.telemetry.events import Event
-from nodegate.settings import ChannelSettings
+from nodegate.settings.alerts import ChannelSettings
 from nodegate.views.events import (
     AlertRow,
     AlertsDocument,

@@ -21,7 +21,7 @@ from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.alerting.signals import NODE_STATES, signals
 from nodegate.monitoring.telemetry.events import Severity
-from nodegate.settings import AlertsSettings
+from nodegate.settings.alerts import AlertsSettings
 
 MAX_LISTED_NODES = 3
 """Up to this many unhealthy nodes of a pool are listed with reasons; beyond that, only this many names are."""

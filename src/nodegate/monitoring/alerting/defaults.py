@@ -16,8 +16,7 @@ from nodegate.errors import BadDocument, Fault
 from nodegate.model import Seconds
 from nodegate.monitoring.alerting.rules import Rule
 from nodegate.monitoring.telemetry.events import Severity
-from nodegate.settings import AlertsSettings
-from nodegate.settings.alerts import ALERT_EVENTS
+from nodegate.settings.alerts import ALERT_EVENTS, AlertsSettings
 
 _HOUR = Seconds(3600.0)
 _MINUTE = Seconds(60.0)

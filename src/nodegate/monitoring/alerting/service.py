@@ -34,8 +34,8 @@ from nodegate.monitoring.alerting.summaries import RequestCounts, pool_states
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.ports import Clock, clock_error
 from nodegate.ports.channels import Channel
-from nodegate.settings import Settings
 from nodegate.settings.alerts import ALERT_EVENTS
+from nodegate.settings.sections import Settings
 from nodegate.views.events import AlertsDocument, EventsDocument, SilenceRow, TestsDocument
 
 log = logging.getLogger("nodegate.alerts")

@@ -22,11 +22,16 @@ from nodegate.nodes.catalog import CRITICAL, SERF_CHECK, Instance
 from nodegate.nodes.fabio import tags
 from nodegate.nodes.fabio.options import UPSTREAM
 from nodegate.nodes.fabio.tags import Tag, target_of
-from nodegate.settings import NAME, ProviderSettings, checked_url, provider_value
-from nodegate.settings.checks import checked_node_url
+from nodegate.settings.checks import NAME, checked_node_url, checked_url
 from nodegate.settings.fabio import FabioSettings
 from nodegate.settings.labels import checked_labels, pop_labels
-from nodegate.settings.nodes import check_key_usage, checked_headers, checked_key
+from nodegate.settings.nodes import (
+    ProviderSettings,
+    check_key_usage,
+    checked_headers,
+    checked_key,
+    provider_value,
+)
 from nodegate.settings.ownership import IN_DOUBT, marks_third_party, parse_ownership, states_ownership
 
 LEGACY_PREFIX = "haproxy."

@@ -20,7 +20,7 @@ from nodegate.nodes.neighbours.api import TIMEOUT, Access
 from nodegate.nodes.neighbours.rebased import Peers, RebasedMetrics
 from nodegate.nodes.neighbours.values import NodeKind, validate_token
 from nodegate.nodes.probe.target import Target, upstreams_of
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 _IF_REFUSED = {
     NodeKind.IRI: "add this gateway's address to the node's REMOTE_TRUSTED_API_HOSTS, or run `nodegate neighbours` on its host",

@@ -25,7 +25,7 @@ from nodegate.model import Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.messages import Channel, Order, Reply
 from nodegate.nodes.probe.target import Target
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 log = logging.getLogger("nodegate.probe")
 

@@ -15,7 +15,7 @@ from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.target import Target
 from nodegate.ports import Clock
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 MAX_SAMPLED_NODES = 3
 """Maximum number of nodes that are probed to detect their common kind."""

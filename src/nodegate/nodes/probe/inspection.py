@@ -13,7 +13,7 @@ from nodegate.nodes.probe.detect import MAX_SAMPLED_NODES
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import converse
 from nodegate.nodes.probe.target import Subject, Target
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 
 async def inspect_node(

@@ -32,8 +32,8 @@ from nodegate.nodes.probe.reuse import ReusableResponses
 from nodegate.nodes.probe.target import Target
 from nodegate.planner.upstream import without_key
 from nodegate.ports import Adapter, Clock, Learner
-from nodegate.settings import ProbeSettings
 from nodegate.settings.nodes import KEY
+from nodegate.settings.sections import ProbeSettings
 
 # The most requests in one probe. Without a limit, a kind's adapter that keeps asking for more would occupy the probe
 # until its timeout.

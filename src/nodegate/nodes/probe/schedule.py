@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from nodegate.base.doubling import doubled
 from nodegate.model import Instant, Seconds
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 # The first probes of nodes that are added together are spread over FIRST_PROBE_STEP seconds per node, up to
 # FIRST_PROBE_WINDOW seconds in all, so that a few nodes hardly wait. A very large batch is probed at FIRST_PROBE_RATE

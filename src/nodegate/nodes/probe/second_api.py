@@ -13,7 +13,7 @@ from nodegate.model import Node, Reading
 from nodegate.model.companions import url_at_port
 from nodegate.nodes.probe.once import probe_once
 from nodegate.ports import Clock
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 TIMEOUT = 2.0
 """Seconds to wait for a port that a firewall may block."""

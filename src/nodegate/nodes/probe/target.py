@@ -23,8 +23,8 @@ from nodegate.model.usage import PROBES_PER_FULL_PROBE
 from nodegate.nodes.probe.reuse import ReusableResponses
 from nodegate.planner.upstream import at_verified_url, host_header, upstream_of, with_key
 from nodegate.ports import Adapter
-from nodegate.settings import Settings
 from nodegate.settings.nodes import KEY
+from nodegate.settings.sections import Settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -32,7 +32,7 @@ from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.schedule import Schedule, Start
 from nodegate.nodes.probe.target import Subject, Upstream, probe_config_changed, subject_of
 from nodegate.ports import Adapter, Clock
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 __all__ = ["ProbeStats", "Prober", "probe_once"]
 

@@ -11,8 +11,9 @@ from nodegate.base.text.spelling import says_no
 from nodegate.model import OWNER_LABEL, Inventory, Node, Source
 from nodegate.model.companions import LABEL, companion_name, url_at_port
 from nodegate.model.trust import owner_of
-from nodegate.settings import Settings, checked_url
+from nodegate.settings.checks import checked_url
 from nodegate.settings.companions import companion_pools, serving_pool
+from nodegate.settings.sections import Settings
 
 MAX_PORT = 65_535
 

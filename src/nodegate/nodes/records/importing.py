@@ -28,8 +28,8 @@ from nodegate.nodes.records.node import (
     revise,
 )
 from nodegate.nodes.records.pools import conflicts
-from nodegate.settings import Settings
 from nodegate.settings.ownership import IN_DOUBT, label_faults
+from nodegate.settings.sections import Settings
 
 _DECLARED = {
     Source.FILE: "nodegate.toml declares this node",

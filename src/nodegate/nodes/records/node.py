@@ -11,17 +11,19 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, ConfigDict, Field, ValidationError, field_validator
 
-from nodegate.base.documents import Document, KeyPath, faults_of, validate
+from nodegate.base.documents import Document, faults_of, validate
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.memo import Memo
 from nodegate.base.plugins import unknown_kind_message
 from nodegate.errors import BadDocument, Fault, Malformed
 from nodegate.kinds import adapters, option_faults
 from nodegate.model import Intent, Node, Ownership, Provider, Source, provider_of
 from nodegate.nodes.records.strictjson import strict_json
-from nodegate.settings import Name, ProviderSettings, Scalar, Settings
+from nodegate.settings.checks import Name, Scalar
 from nodegate.settings.labels import MAX_LABELS, checked_labels
-from nodegate.settings.nodes import KEY, NodeSettings
+from nodegate.settings.nodes import KEY, NodeSettings, ProviderSettings
 from nodegate.settings.ownership import parse_ownership
+from nodegate.settings.sections import Settings
 
 # An update of a node repeats the checks of its kind only if it changes one of these fields. A node with an option that
 # is no longer valid can thus still be drained.

@@ -10,8 +10,9 @@ from operator import attrgetter
 from nodegate.base.net.addresses import url_host_port, url_path
 from nodegate.errors import Fault
 from nodegate.model import Intent, Inventory, Node, Source, Status
-from nodegate.settings import Settings, routes_of
 from nodegate.settings.companions import name_fault, serving_pool
+from nodegate.settings.pools import routes_of
+from nodegate.settings.sections import Settings
 
 _FILE_NODE_VOTES = 1_000_000
 """A pool's default path is the one that most of its nodes have. In that count, a node from nodegate.toml counts as this

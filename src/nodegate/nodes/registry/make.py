@@ -15,7 +15,8 @@ from nodegate.errors import Unavailable
 from nodegate.model import Seconds
 from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.ports import Clock
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 
 if TYPE_CHECKING:
     from nodegate.nodes.registry.consul.registry import ConsulRegistry

@@ -12,8 +12,8 @@ from nodegate.base.net.dialing import resolve
 from nodegate.base.text.redaction import without_login
 from nodegate.errors import Unavailable
 from nodegate.nodes.sources.workload import make_node_id
-from nodegate.settings import SourceSettings
 from nodegate.settings.checks import split_url
+from nodegate.settings.registry import SourceSettings
 
 LOOKUP_INTERVAL = 5.0
 """Seconds between lookups; the system resolver may have its own cache."""

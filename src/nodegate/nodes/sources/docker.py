@@ -21,8 +21,8 @@ from nodegate.nodes.sources.workload import (
     node_at,
     node_labels_of,
 )
-from nodegate.settings import SourceSettings
 from nodegate.settings.checks import split_url
+from nodegate.settings.registry import SourceSettings
 from nodegate.store.consul.client import describe_error
 
 RELIST_INTERVAL = 30.0

@@ -14,7 +14,7 @@ from nodegate.errors import Unavailable
 from nodegate.nodes.records.lists.fields import NOT_HTTP
 from nodegate.nodes.records.lists.read import NodeList, read_list
 from nodegate.nodes.records.node import document_of
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 
 log = logging.getLogger("nodegate.sources")
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from nodegate.base.documents import Document, KeyPath
+from nodegate.base.documents import Document
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.plugins import SOURCES, installed_plugins, load
 from nodegate.base.text.suggestions import did_you_mean
 from nodegate.errors import BadDocument, Fault, Malformed
 from nodegate.ports import NodeSource
-from nodegate.settings import Settings, SourceSettings
+from nodegate.settings.registry import SourceSettings
+from nodegate.settings.sections import Settings
 
 
 def make_sources(settings: Settings, document: Document | None = None) -> tuple[NodeSource, ...]:

@@ -21,7 +21,7 @@ from nodegate.nodes.probe.detect import kind_of
 from nodegate.nodes.records.node import TextNodeDocument, new_node, read_record, write_record
 from nodegate.nodes.records.pools import LAST_NODE_GRACE_SECONDS, StatusOf, still_needed
 from nodegate.ports import Clock, NodeSource
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from nodegate.store.losses import format_ids
 from nodegate.store.saver import Saver
 

@@ -9,9 +9,9 @@ from hashlib import sha256
 from nodegate.base.chains import chain_folders, facts_of
 from nodegate.base.net.addresses import host_port
 from nodegate.kinds import adapters, conventions_of
-from nodegate.settings import SourceSettings
 from nodegate.settings.labels import FIELD_PREFIX, pop_labels
 from nodegate.settings.ownership import IN_DOUBT, marks_third_party, states_ownership
+from nodegate.settings.registry import SourceSettings
 
 LABEL_PREFIX = "nodegate."
 """Prefix of nodegate's labels: `nodegate.pool`, `nodegate.weight`…"""

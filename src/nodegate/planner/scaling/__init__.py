@@ -4,7 +4,3 @@
 - **ledger**: the managed nodes (those that nodegate started) and the last action; stored on disk.
 - **decision**: start, drain or stop one node, or do nothing, with a reason.
 """
-
-from nodegate.planner.scaling.decide import *  # noqa: F403
-from nodegate.planner.scaling.ledger import *  # noqa: F403
-from nodegate.planner.scaling.values import *  # noqa: F403

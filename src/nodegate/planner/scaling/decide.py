@@ -20,7 +20,7 @@ from nodegate.planner.scaling.values import (
     ScalingDecision,
     ScalingFacts,
 )
-from nodegate.settings import ScalingSettings
+from nodegate.settings.pools import ScalingSettings
 
 MAX_BACKOFF = Seconds(3600.0)
 """Upper limit, in seconds, on the exponential backoff after failed scaling actions."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from nodegate.model import Instant, Intent, Status
-from nodegate.settings import ScalingSettings
+from nodegate.settings.pools import ScalingSettings
 
 
 class Action(StrEnum):

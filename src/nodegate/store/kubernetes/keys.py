@@ -10,7 +10,7 @@ from functools import partial
 from nodegate.errors import Unavailable
 from nodegate.model import Seconds
 from nodegate.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock
-from nodegate.settings import RegistrySettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.kubernetes.api import Api, connect
 from nodegate.store.kubernetes.contents import Contents
 from nodegate.store.kubernetes.layout import GROUPS, shard_of, shards_below

@@ -17,8 +17,7 @@ from starlette.responses import Response
 from nodegate.errors import Malformed
 from nodegate.nodes.records.node import NodeDocument
 from nodegate.nodes.records.strictjson import strict_json
-from nodegate.settings import Kind
-from nodegate.settings.checks import NodeUrl
+from nodegate.settings.checks import Kind, NodeUrl
 
 
 class Body(BaseModel):

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from nodegate.base.net.addresses import ascii_host, url_host_port, within
 from nodegate.base.text.redaction import looks_secret
 from nodegate.kinds import conventions_of
-from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_url
 
 Address = IPv4Address | IPv6Address
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from importlib.resources import files
 
 from nodegate.base.text.formats import readable
-from nodegate.health import Finding
+from nodegate.health.rules import Finding
 from nodegate.model import Failure, FailureKind, Reading, Status
 
 

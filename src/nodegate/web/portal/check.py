@@ -21,9 +21,8 @@ from nodegate.base.net.addresses import (
 from nodegate.base.net.dialing import first_reachable, resolve
 from nodegate.components import GatewayContext
 from nodegate.errors import Unavailable
-from nodegate.health import Finding, assess, criteria_of
 from nodegate.health.formats import format_heights
-from nodegate.health.rules import SYNCING, down
+from nodegate.health.rules import SYNCING, Finding, assess, criteria_of, down
 from nodegate.kinds import adapter_of, conventions_of
 from nodegate.model import Answer, Failure, FailureKind, Node, Observation, PoolView, Reading, Status
 from nodegate.nodes.probe.once import probe_once

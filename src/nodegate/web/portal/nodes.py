@@ -15,9 +15,10 @@ from nodegate.model.companions import LABEL as GRPC_LABEL
 from nodegate.nodes.records.node import new_node
 from nodegate.nodes.records.pools import conflicts
 from nodegate.ports import Registry
-from nodegate.settings import Settings, default_id
 from nodegate.settings.companions import companion_pools
 from nodegate.settings.labels import MAX_LABELS
+from nodegate.settings.nodes import default_id
+from nodegate.settings.sections import Settings
 from nodegate.web.api.intents import MAX_ATTEMPTS, write_with_retry
 from nodegate.web.portal.gateways import HEADERS
 from nodegate.web.portal.records import Grant, Registration

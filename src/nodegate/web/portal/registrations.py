@@ -12,9 +12,9 @@ from nodegate.base.net.addresses import limit_key_of
 from nodegate.errors import NodegateError, NotFound, Refused
 from nodegate.model import OWNER_LABEL, Instant, Seconds
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.settings import Settings
 from nodegate.settings.companions import portal_pools
 from nodegate.settings.mail import checked_mailbox
+from nodegate.settings.sections import Settings
 from nodegate.web.portal import queries, succession
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence

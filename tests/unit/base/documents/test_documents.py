@@ -13,8 +13,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field
 
-from nodegate.base.documents import Document, KeyPath, dotted, load, parse, validate
-from nodegate.base.documents.lines import explain_json_error
+from nodegate.base.documents import Document, dotted, load, parse, validate
+from nodegate.base.documents.lines import KeyPath, explain_json_error
 from nodegate.errors import BadDocument
 
 LAYOUT = '''\

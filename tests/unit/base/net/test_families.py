@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nodegate.base.net.families import Families
-from nodegate.settings import Settings
 from nodegate.settings.listeners import fit_listeners
+from nodegate.settings.sections import Settings
 
 NO_IPV6 = Families(has_ipv6_loopback=False)
 IPV6_ONLY = Families(is_ipv6_only=True)

@@ -3,8 +3,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.base.text.suggestions import did_you_mean
-from nodegate.settings import checked_url
-from nodegate.settings.checks import checked_address
+from nodegate.settings.checks import checked_address, checked_url
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from nodegate.kinds.policies import load_policy
 from nodegate.model import Answer, Failure, FailureKind, Instant, Node, Reading, Seconds
 from nodegate.nodes.probe.once import probe_once
 from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support import free_port
 from support.nodes.grpcnode import CHAIN, SERVICE, GrpcNode
 

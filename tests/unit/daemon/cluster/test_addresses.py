@@ -16,7 +16,8 @@ from nodegate.daemon.cluster.members import (
     default_name,
     is_ip_and_port,
 )
-from nodegate.settings import NAME, Settings
+from nodegate.settings.checks import NAME
+from nodegate.settings.sections import Settings
 
 
 @given(host=st.text(max_size=80), folder=st.text(st.characters(exclude_characters="\0"), max_size=20))

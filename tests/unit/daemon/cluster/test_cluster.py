@@ -30,7 +30,7 @@ from nodegate.model import (
     Usage,
 )
 from nodegate.nodes.registry.make import make_client
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.store.recovery.keys import RecoveringKeys
 from nodegate.store.sqlite import SqliteKeys
 from nodegate.views.cluster import GatewayRow

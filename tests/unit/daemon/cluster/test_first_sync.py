@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 from nodegate.daemon.cluster.first_sync import FirstSync
 from nodegate.errors import Unavailable
-from nodegate.settings import RegistrySettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.migrations import migrate_files
 
 CONSUL, KUBERNETES = (

@@ -29,7 +29,7 @@ from nodegate.daemon.cluster.members import (
 from nodegate.errors import Malformed
 from nodegate.haproxy.config.firewall.identity import Comparison
 from nodegate.model import FleetHealth, Instant, Inventory, Node, NodeHealth, Seconds, Snapshot, Status
-from nodegate.settings import ClusterSettings
+from nodegate.settings.sections import ClusterSettings
 
 HOUR = Seconds(3600.0)
 NAMES = st.from_regex(r"[a-z0-9][a-z0-9._-]{0,20}", fullmatch=True)

@@ -9,7 +9,7 @@ import pytest
 from nodegate.daemon.scaling.scaler import LedgerFile
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.model import Instant
-from nodegate.planner.scaling import Ledger, ManagedNode
+from nodegate.planner.scaling.values import Ledger, ManagedNode
 
 OWN = ManagedNode(id="main-auto-abc123", kind="iri", started_at=Instant(1), at=Instant(1))
 

@@ -17,7 +17,7 @@ from nodegate.errors import BadDocument, Conflict
 from nodegate.model import FleetHealth, Instant, Intent, Inventory, Node, NodeHealth, Snapshot, Status
 from nodegate.monitoring.telemetry.events import Kind, Severity
 from nodegate.planner.scaling.values import ManagedNode
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, running
 
 NOW = Instant(1000.0)

@@ -15,7 +15,7 @@ from nodegate.daemon.state import StateDir
 from nodegate.daemon.wiring import shut_down
 from nodegate.daemon.wiring.supervisor import Supervisor
 from nodegate.errors import Unavailable
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import free_port, remove_folder, until
 from support.cluster.consul import ConsulAgent
 

@@ -12,7 +12,7 @@ from nodegate.daemon.wiring import jobs
 from nodegate.daemon.wiring.jobs import banner, watch_access_log, watch_certificate
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import running, until
 from support.daemon.daemon_double import NoEvents, SetClock
 

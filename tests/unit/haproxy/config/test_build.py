@@ -18,7 +18,7 @@ from nodegate.haproxy.config.language.syntax import hash_config, split_servers, 
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapters
 from nodegate.model import Server, ServerState, Traffic
-from nodegate.settings import GatewaySettings, Settings
+from nodegate.settings.sections import GatewaySettings, Settings
 from support.dataplane.guarded import guarded, policy
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))

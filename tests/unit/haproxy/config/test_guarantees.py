@@ -16,7 +16,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 CLUSTER = Sharing(forwards=True, others=(PeerGateway(name="b", address="192.0.2.2:14268"),))
 

@@ -12,7 +12,8 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol.wire import map_lines
 from nodegate.model import Traffic
-from nodegate.settings import Settings, routes_of
+from nodegate.settings.pools import routes_of
+from nodegate.settings.sections import Settings
 
 
 def parsed(**pools: Any) -> Settings:

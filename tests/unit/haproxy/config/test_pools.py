@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from nodegate.haproxy.config.pools import pool_names
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def test_pools_come_from_the_file_its_nodes_and_the_registry() -> None:

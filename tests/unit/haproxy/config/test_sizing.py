@@ -10,7 +10,7 @@ from nodegate.base.process.resources import Resources
 from nodegate.haproxy.config import sizing
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 GIB = 2**30
 

@@ -16,7 +16,7 @@ from nodegate.kinds.policies import load_policy
 from nodegate.model import Server, ServerState, Traffic
 from nodegate.model.routes import PlacedRoute, Variant
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 IRI = Traffic(method_key="command")
 PATHS = Paths(directory=Path("/state/haproxy"))

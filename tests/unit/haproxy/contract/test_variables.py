@@ -23,7 +23,7 @@ from nodegate.kinds.policies import load_policy
 from nodegate.model import Traffic
 from nodegate.model.routes import PlacedRoute, Redirect, RouteActions, Variant
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 NAME = re.compile(r"\b(?:txn|sess)\.(?!conn_retries\b)[a-z_0-9]+")  # that one is HAProxy's own

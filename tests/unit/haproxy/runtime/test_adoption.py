@@ -17,7 +17,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.adoption import require_adoptable
 from nodegate.haproxy.runtime.store import Store
 from nodegate.host import services
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from released.records import releases_with, unpack
 
 RELEASES = releases_with("alone.tar.xz")

@@ -26,7 +26,7 @@ from nodegate.model import (
     Traffic,
 )
 from nodegate.model.node_heights import NodeHeight, PoolHeights
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.dataplane.guarded import guarded, policy
 from support.dataplane.haproxy_double import HaproxyDouble
 

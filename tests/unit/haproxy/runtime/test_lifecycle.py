@@ -22,7 +22,7 @@ from nodegate.haproxy.runtime.listeners import Listeners
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.store import Store, read_text
 from nodegate.model import Routing, Server, ServerState
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import free_port
 from support.certificates import Authority
 from support.dataplane.haproxy_double import HaproxyDouble

@@ -11,7 +11,7 @@ from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.outcomes import TAKE_COUNTS, Collected
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.preferences import FailedCall, ServedCalls
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.dataplane.haproxy_double import SERVERS, STAT, HaproxyDouble
 
 BLAMELESS = "7 pool_main a redispatched -"

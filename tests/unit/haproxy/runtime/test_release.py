@@ -20,7 +20,7 @@ from nodegate.model import (
     Traffic,
 )
 from nodegate.model.lanes import LaneConfig, Topology
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.dataplane.haproxy_double import HaproxyDouble
 
 T0 = Instant(1000.0)

@@ -11,7 +11,7 @@ from nodegate.haproxy.runtime.retention import (
     WorkerLoad,
     workers_to_stop,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 LARGE = 64 * 2**30
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from nodegate.host.provision.document import Fleet
 from nodegate.host.provision.firewall import accept_rules, openings_by_port, ssh_rules
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 GATEWAY = {"config": "nodegate.toml", "program": "/opt/nodegate/bin/nodegate"}
 

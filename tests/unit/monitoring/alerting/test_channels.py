@@ -29,8 +29,10 @@ from nodegate.monitoring.alerting.rules import Alert, Notice, Rule
 from nodegate.monitoring.outbox import TryLater
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.ports.channels import Channel
-from nodegate.settings import ChannelSettings, Settings, load_settings
+from nodegate.settings.alerts import ChannelSettings
+from nodegate.settings.load import load_settings
 from nodegate.settings.mail import MailSettings
+from nodegate.settings.sections import Settings
 from support import free_port, is_running, until
 from support.daemon.daemon_double import T0
 from support.daemon.portal_rig import MailServer

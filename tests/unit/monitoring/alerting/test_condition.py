@@ -50,7 +50,7 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
-from nodegate.settings import AlertsSettings
+from nodegate.settings.alerts import AlertsSettings
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 RULES = fault_rules(AlertsSettings())

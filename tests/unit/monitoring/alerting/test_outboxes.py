@@ -14,7 +14,7 @@ from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY, POLL_INTERVAL, TryLater
 from nodegate.ports.channels import Channel, Document
-from nodegate.settings import ChannelSettings
+from nodegate.settings.alerts import ChannelSettings
 from support.daemon.daemon_double import SetClock
 
 

@@ -18,7 +18,7 @@ from nodegate.errors import Unavailable
 from nodegate.monitoring.alerting.channels import webhook
 from nodegate.monitoring.alerting.channels.webhook import WebhookChannel, proxy_for
 from nodegate.monitoring.outbox import TryLater
-from nodegate.settings import ChannelSettings
+from nodegate.settings.alerts import ChannelSettings
 from support import free_port
 
 NAMES = {"localhost": "127.0.0.1", "chat.test": "10.0.0.5", "public.test": "192.0.2.1"}

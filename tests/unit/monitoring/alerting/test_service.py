@@ -21,7 +21,7 @@ from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from nodegate.ports.channels import Channel, Document
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support import until
 from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 

@@ -25,8 +25,7 @@ from nodegate.monitoring.alerting.defaults import DEFAULT_RULES, rules_of
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, unmeasured
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
-from nodegate.settings import AlertsSettings
-from nodegate.settings.alerts import SIGNALS
+from nodegate.settings.alerts import SIGNALS, AlertsSettings
 from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 NOW = Instant(T0 + 100)

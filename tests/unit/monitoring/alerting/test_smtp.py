@@ -11,7 +11,7 @@ from aiosmtpd.smtp import AuthResult, LoginPassword
 
 from nodegate.errors import Refused, Unavailable
 from nodegate.monitoring.alerting.smtp import compose_mail, is_permanent, send
-from nodegate.settings import MailSettings
+from nodegate.settings.mail import MailSettings
 from support import free_port
 from support.certificates import Authority
 from support.daemon.portal_rig import MailServer

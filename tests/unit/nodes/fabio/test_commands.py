@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nodegate.nodes.fabio.commands import commands, rows
 from nodegate.nodes.fabio.nodes import convert_instances
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 FOUND = convert_instances(

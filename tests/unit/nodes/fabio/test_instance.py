@@ -9,7 +9,7 @@ import pytest
 
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import instance_health, parse_scalar, read_instance
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 

@@ -14,7 +14,7 @@ from nodegate.model import Intent, Node
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import is_relevant
 from nodegate.nodes.fabio.nodes import ConversionCache, convert_instances
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from support.dataplane.fabio_rig import instance
 
 

@@ -19,7 +19,7 @@ from nodegate.nodes.probe import delegation, worker
 from nodegate.nodes.probe.delegation import DelegatingExchanger
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target, tls_context
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support import TEST_TIMEOUT, free_port, running, until
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"

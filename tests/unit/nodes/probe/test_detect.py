@@ -17,7 +17,7 @@ from nodegate.kinds.detect import candidates
 from nodegate.lab.lab import Lab
 from nodegate.model import Failure, Reading
 from nodegate.nodes.probe.detect import detect, kind_of
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support import TEST_TIMEOUT, free_port
 
 

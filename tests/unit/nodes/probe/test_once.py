@@ -15,7 +15,7 @@ from nodegate.chains.rebased_grpc import RebasedGrpc
 from nodegate.model import Answer, Failure, Node, Reading, Seconds, Secret
 from nodegate.nodes.probe.once import _without_key, probe_once
 from nodegate.nodes.probe.target import probe_config_changed, subject_of
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 INFO = {
     "appName": "IRI", "appVersion": "1.8.6", "latestMilestoneIndex": 100, "latestSolidSubtangleMilestoneIndex": 99,

@@ -12,7 +12,7 @@ from nodegate.model import Answer, Instant, Node, Ownership, Question, Reading, 
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.reuse import MAX_AGE, MAX_BODY_BYTES, ReusableResponses
 from nodegate.nodes.probe.target import subject_of
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support import TEST_TIMEOUT
 from support.nodes.rebased_pool import still_lab
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from nodegate.model import Instant, Seconds
 from nodegate.nodes.probe.schedule import Schedule
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 
 T0 = Instant(1_000.0)
 

@@ -40,7 +40,7 @@ from nodegate.nodes.probe.exchange import Exchanger, ExchangeResult
 from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.nodes.probe.schedule import MIN_SUCCESSES
 from nodegate.nodes.probe.worker import Prober, probe_once
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support import TEST_TIMEOUT, free_port, running, until
 
 INFO = {

@@ -12,7 +12,9 @@ from nodegate.model import Instant, Intent, Inventory, Node, Provider
 from nodegate.model.trust import owner_of
 from nodegate.nodes.records.companions import with_companions
 from nodegate.nodes.records.pools import without_reserved_pools
-from nodegate.settings import Settings, load_settings, routes_of
+from nodegate.settings.load import load_settings
+from nodegate.settings.pools import routes_of
+from nodegate.settings.sections import Settings
 
 GRPC = 'grpc = true\nkind = "rebased"\n'
 BOTH = "[pools.main]\n" + GRPC

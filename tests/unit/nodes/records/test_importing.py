@@ -25,7 +25,8 @@ from nodegate.nodes.records.importing import (
 )
 from nodegate.nodes.records.lists.read import read_list
 from nodegate.nodes.records.node import NodeDocument, portable
-from nodegate.settings import NodeSettings, Settings, default_id
+from nodegate.settings.nodes import NodeSettings, default_id
+from nodegate.settings.sections import Settings
 
 
 def parse_nodes(text: str, format: Format, file: str) -> list[Node]:

@@ -15,7 +15,7 @@ from nodegate.base.documents import parse
 from nodegate.errors import BadDocument
 from nodegate.model import Intent, Node, Secret, Source
 from nodegate.nodes.records.node import declared_nodes, document_of, new_node, revise
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 @pytest.fixture(autouse=True, scope="module")

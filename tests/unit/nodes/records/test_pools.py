@@ -8,7 +8,8 @@ import pytest
 
 from nodegate.model import Instant, Intent, Inventory, Node, Source
 from nodegate.nodes.records.pools import conflicts, enforce_pool_kinds, upstream_paths
-from nodegate.settings import PoolSettings, Settings
+from nodegate.settings.pools import PoolSettings
+from nodegate.settings.sections import Settings
 
 
 def node(node_id: str = "new", **changes: Any) -> Node:

@@ -13,7 +13,7 @@ import pytest
 from nodegate.errors import Unavailable
 from nodegate.nodes.sources import dns
 from nodegate.nodes.sources.dns import DnsSource, SrvSource
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from support.cluster.listings import NameServer, name_server
 
 

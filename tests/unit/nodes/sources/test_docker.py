@@ -16,7 +16,7 @@ from nodegate.nodes.records.node import TextNodeDocument, new_node
 from nodegate.nodes.sources import docker
 from nodegate.nodes.sources.docker import DockerSource, OwnContainer, address_of
 from nodegate.nodes.sources.workload import Port, node_at, own_labels
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from support.cluster.listings import DOCKER, DockerEngine, docker_engine
 
 ROOT = Path(__file__).parents[4]

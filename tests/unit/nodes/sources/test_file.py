@@ -10,7 +10,7 @@ import pytest
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.nodes.sources import file
 from nodegate.nodes.sources.file import FileSource
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 
 
 async def test_a_changed_file_is_reread_once_it_is_stable(

@@ -11,7 +11,7 @@ from nodegate.errors import BadDocument
 from nodegate.nodes.sources.dns import DnsSource
 from nodegate.nodes.sources.file import FileSource
 from nodegate.nodes.sources.make import make_sources
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def make(table: str) -> object:

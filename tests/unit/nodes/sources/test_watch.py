@@ -16,7 +16,7 @@ from nodegate.host.support import state_files
 from nodegate.model import Instant, Intent, Source, Status
 from nodegate.nodes.sources import watch as module
 from nodegate.nodes.sources.watch import LAST_NODE_GRACE_SECONDS, SourceList, SourceWatch, update_list
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from support import running, until
 
 SETTINGS = SourceSettings(url="example://x", pool="p", kind="evm")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nodegate.nodes.sources.workload import Port, checked_port, choose_port, make_node_id, node_at
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 
 GETH = [Port(8545, "http-rpc"), Port(8546, "ws-rpc"), Port(8551, "auth-rpc"), Port(6060, "metrics")]
 KOTAL = [Port(8545, "rpc"), Port(8551, "engine"), Port(8546, "ws")]

@@ -14,19 +14,18 @@ from nodegate.daemon.scaling.command import (
 )
 from nodegate.errors import BadDocument, Malformed
 from nodegate.model import Instant, Intent, Status
-from nodegate.planner.scaling import (
+from nodegate.planner.scaling.decide import RateMeter
+from nodegate.planner.scaling.ledger import read_ledgers, write_ledgers
+from nodegate.planner.scaling.values import (
     Action,
     Ledger,
     ManagedNode,
     Member,
     Phase,
-    RateMeter,
     ScalingDecision,
     ScalingFacts,
-    read_ledgers,
-    write_ledgers,
 )
-from nodegate.settings import ScalingSettings
+from nodegate.settings.pools import ScalingSettings
 
 FACTS = ScalingFacts(
     pool="main",

@@ -11,7 +11,9 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from nodegate.model import Instant, Intent, Status
-from nodegate.planner.scaling import (
+from nodegate.planner.scaling.decide import decide, wait_after, wanted, with_surplus_noted
+from nodegate.planner.scaling.ledger import is_own, own_id, settle
+from nodegate.planner.scaling.values import (
     Action,
     Ledger,
     ManagedNode,
@@ -19,15 +21,8 @@ from nodegate.planner.scaling import (
     Phase,
     ScalingDecision,
     ScalingFacts,
-    decide,
-    is_own,
-    own_id,
-    settle,
-    wait_after,
-    wanted,
-    with_surplus_noted,
 )
-from nodegate.settings import ScalingSettings
+from nodegate.settings.pools import ScalingSettings
 
 NOW = Instant(100_000.0)
 RULES = ScalingSettings(size=3, start=("start",), stop=("stop",))

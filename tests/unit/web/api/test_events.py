@@ -14,7 +14,7 @@ from nodegate.monitoring.alerting.channels import channels_of
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, event
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.web.api.app import create_app
 from support import until
 from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri

@@ -6,7 +6,7 @@ import httpx
 import pytest
 from starlette.datastructures import Headers
 
-from nodegate.settings import GatewaySettings, Settings
+from nodegate.settings.sections import GatewaySettings, Settings
 from nodegate.web.api.app import create_app
 from nodegate.web.api.middleware import MAX_BODY_BYTES, PUBLIC_PATHS, client_of
 from support.daemon.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble, an_iri

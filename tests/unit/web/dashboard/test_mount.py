@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from nodegate.model.access import Role
-from nodegate.settings import GatewaySettings, Settings
+from nodegate.settings.sections import GatewaySettings, Settings
 from nodegate.web.api.app import create_app
 from nodegate.web.dashboard import mount
 from nodegate.web.dashboard.mount import Dashboard

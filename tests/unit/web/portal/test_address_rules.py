@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.base.net.addresses import url_host_port
-from nodegate.settings import checked_url
+from nodegate.settings.checks import checked_url
 from nodegate.web.portal.address_rules import forbidden, url_of, within
 
 addresses = st.one_of(st.ip_addresses(v=4), st.ip_addresses(v=6))

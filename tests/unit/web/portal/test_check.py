@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from nodegate.model import FleetHealth, PoolView, Snapshot
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.web.portal.check import NodeChecker
 from support import free_port
 from support.daemon.daemon_double import T0, DaemonDouble

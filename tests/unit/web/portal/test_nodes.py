@@ -10,7 +10,7 @@ from contract.memory_registry import MemoryRegistry
 from contract.registry_contract import FixedClock
 from nodegate.errors import BadDocument, Conflict
 from nodegate.model import Instant, Intent, Node
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.records import Registration, State
 

@@ -18,7 +18,7 @@ from nodegate.model import (
     Snapshot,
     Status,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from nodegate.views.releases import outdated_nodes
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State

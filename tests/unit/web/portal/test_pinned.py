@@ -12,7 +12,7 @@ from nodegate.model import FleetHealth, Node, NodeHealth, Reading, Status
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.records.node import document_of, new_node, read_record, revise, write_record
 from nodegate.planner.plan import desired_routing
-from nodegate.settings import ProbeSettings
+from nodegate.settings.sections import ProbeSettings
 from support.daemon.daemon_double import T0, SetClock
 from support.daemon.planning import a_shape, facts_of
 from support.gateway import quick_lab

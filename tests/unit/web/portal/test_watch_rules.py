@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.model import Instant, Intent, Node, NodeHealth, Seconds, Status
-from nodegate.settings import PortalSettings
+from nodegate.settings.sections import PortalSettings
 from nodegate.web.portal.lifecycle import MAX_CREDITED_SECONDS, NodeState, next_state, probation_weight
 from nodegate.web.portal.records import Mail, MailKind, Registration, State
 

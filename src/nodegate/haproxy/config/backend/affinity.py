@@ -35,7 +35,7 @@ from nodegate.haproxy.contract.variables import Var
 from nodegate.model import Traffic
 from nodegate.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
 from nodegate.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 MAX_IN_FLIGHT, MAX_REQUESTS_10S = 20, 1000
 """Limits for one sticky client: requests in flight, and per 10 s. A client above both is a busy back end or a proxy for

@@ -56,7 +56,8 @@ from nodegate.model.lanes import (
     LaneConfig,
     backend_name,
 )
-from nodegate.settings import GatewaySettings, PoolSettings, Settings
+from nodegate.settings.pools import PoolSettings
+from nodegate.settings.sections import GatewaySettings, Settings
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")

@@ -19,7 +19,7 @@ from nodegate.haproxy.contract.variables import Var
 from nodegate.model import Server
 from nodegate.model.lanes import pool_and_lane
 from nodegate.model.node_alias import alias
-from nodegate.settings import GatewaySettings, Settings
+from nodegate.settings.sections import GatewaySettings, Settings
 
 
 def named_pools(settings: Settings, pools: Iterable[str], services: Services | None) -> frozenset[str]:

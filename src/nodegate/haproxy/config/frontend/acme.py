@@ -10,7 +10,7 @@ from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 BACKEND = "challenges"
 """The name of the backend that leads to the local ACME client, such as certbot. The daemon leaves its servers alone,

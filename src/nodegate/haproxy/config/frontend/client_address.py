@@ -12,7 +12,7 @@ from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 TRUSTED_PROXIES = "trusted-proxies"
 PROXY_PROTOCOL = "proxy-protocol"

@@ -21,7 +21,7 @@ from nodegate.haproxy.config.retries import failover, preference, referrals
 from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import GatewaySettings
+from nodegate.settings.sections import GatewaySettings
 
 CLIENTS = "clients"
 """The frontend of the public listeners."""

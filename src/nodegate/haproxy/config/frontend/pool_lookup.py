@@ -11,7 +11,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.service_routes import rules
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import routes_of
+from nodegate.settings.pools import routes_of
 
 STRIP_DEPTH = 4
 """The number of path segments in a route's prefix, such as 2 for `/eth/mainnet`, up to which the rules that strip the

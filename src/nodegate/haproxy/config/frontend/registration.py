@@ -8,7 +8,7 @@ from nodegate.base.net.addresses import local_host_port
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 BACKEND = "registration"
 """The name of the backend that leads to the registration page. The daemon leaves its server alone, because it is not a

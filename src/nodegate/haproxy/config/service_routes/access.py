@@ -12,7 +12,7 @@ from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 
 MAX_FORWARDED_HOPS = 8
 """The most addresses in X-Forwarded-For that an access rule checks. A request with more is denied."""

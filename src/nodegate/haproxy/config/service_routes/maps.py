@@ -32,7 +32,7 @@ from nodegate.model.routes import (
     normal_host,
     to_regex,
 )
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 SERVICES = "services"
 SERVICE_GLOBS = "service_globs"

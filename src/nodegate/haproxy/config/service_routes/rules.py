@@ -16,7 +16,7 @@ from nodegate.haproxy.config.service_routes import access, maps
 from nodegate.haproxy.config.service_routes.maps import Services, treatment_of
 from nodegate.haproxy.contract.paths import ROUTES, Paths, map_reference
 from nodegate.haproxy.contract.variables import Var
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 FULL_HOST = "req.hdr(host),lower"
 _HOST = "req.hdr(host),host_only,lower,rtrim(.)"

@@ -14,7 +14,7 @@ from nodegate.haproxy.runtime.internals.scratch import FOLDER
 from nodegate.haproxy.runtime.store import MAP_FILES, PROGRAMS
 from nodegate.model import Traffic
 from nodegate.model.lanes import MAIN_LANE, LaneConfig
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 CONFIG = "gateway.cfg"
 

@@ -8,8 +8,9 @@ from nodegate.errors import Malformed, NodegateError, Unavailable
 from nodegate.model import Instant
 from nodegate.monitoring.alerting.notices import test_document
 from nodegate.ports.channels import Channel, Document, Environment, inherited_environ
-from nodegate.settings import ChannelSettings, Settings
+from nodegate.settings.alerts import ChannelSettings
 from nodegate.settings.mail import MailSettings
+from nodegate.settings.sections import Settings
 from nodegate.views.events import TestRow
 
 

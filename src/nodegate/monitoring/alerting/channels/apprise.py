@@ -13,7 +13,7 @@ from nodegate.errors import Unavailable, install_command
 from nodegate.monitoring.alerting.channels import on_one_line
 from nodegate.monitoring.alerting.notices import as_text
 from nodegate.ports.channels import Channel, Document
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 if TYPE_CHECKING:
     from apprise import Apprise

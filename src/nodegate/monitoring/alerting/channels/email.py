@@ -10,7 +10,7 @@ from nodegate.monitoring.alerting.notices import as_text
 from nodegate.monitoring.alerting.smtp import compose_mail, send
 from nodegate.monitoring.outbox import TryLater
 from nodegate.ports.channels import Channel, Document
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 log = logging.getLogger("nodegate.alerts")
 

@@ -17,9 +17,9 @@ from nodegate.errors import Fault
 from nodegate.model import OWNER_LABEL, Intent, Ownership
 from nodegate.model.inventory import WEBSOCKET_URL
 from nodegate.nodes.records.node import NodeDocument
-from nodegate.settings import NAME, ProviderSettings, provider_value
+from nodegate.settings.checks import NAME
 from nodegate.settings.labels import MAX_VALUE_CHARS, parse_labels, pop_labels
-from nodegate.settings.nodes import KEY
+from nodegate.settings.nodes import KEY, ProviderSettings, provider_value
 from nodegate.settings.ownership import IN_DOUBT, affirms, suggests_third_party
 
 BACKUP_TIER = 2

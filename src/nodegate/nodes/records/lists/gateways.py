@@ -8,7 +8,7 @@ from pathlib import PurePath
 from re import Pattern
 from typing import Any
 
-from nodegate.base.documents import KeyPath
+from nodegate.base.documents.lines import KeyPath
 from nodegate.nodes.records.lists.endpoints import Endpoint
 from nodegate.nodes.records.lists.variables import ANYWHERE, DSHACKLE, PROXYD, TEMPLATE
 

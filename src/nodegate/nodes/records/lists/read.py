@@ -10,7 +10,8 @@ from urllib.parse import unquote
 
 from pydantic import BaseModel, ConfigDict
 
-from nodegate.base.documents import Document, KeyPath, parse, validate
+from nodegate.base.documents import Document, parse, validate
+from nodegate.base.documents.lines import KeyPath
 from nodegate.base.text.redaction import shown_url
 from nodegate.base.text.spelling import says_third_party
 from nodegate.errors import BadDocument, Fault

@@ -11,8 +11,8 @@ from nodegate.nodes.records.lists.endpoints import resolve, websocket_url
 from nodegate.nodes.records.lists.fields import BACKUP_TIER, Entry, Listing, Unusable, fields_of
 from nodegate.nodes.records.lists.gateways import GatewayFile, Upstream
 from nodegate.nodes.records.lists.variables import UnusableUpstream, Variables
-from nodegate.settings import default_id
 from nodegate.settings.checks import checked_node_url
+from nodegate.settings.nodes import default_id
 
 
 def listing_of(files: Sequence[GatewayFile], variables: Variables) -> Listing:

@@ -18,8 +18,10 @@ from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
 from nodegate.nodes.records.node import Records
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import DIGEST_META_KEY, definition
-from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
 from nodegate.settings.labels import FIELD_PREFIX
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import ProbeSettings
 
 _KEYS = {"TLSSkipVerify": "tls_skip_verify", "CheckID": "id", "TCP": "tcp", "HTTP": "http", "ID": "id"}
 

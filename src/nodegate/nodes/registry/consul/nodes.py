@@ -19,7 +19,7 @@ from nodegate.nodes.catalog import CRITICAL, CatalogKey, Instance
 from nodegate.nodes.fabio.instance import instance_health, is_relevant
 from nodegate.nodes.fabio.nodes import CatalogNodes, ConversionCache, convert_instances
 from nodegate.nodes.records.node import Records, StoredNode
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 from nodegate.store.recovery.store import NODES_PREFIX
 
 RECORD_META_KEY = "nodegate-record"

@@ -30,7 +30,8 @@ from nodegate.nodes.registry.consul.services import (
     health_status,
     service_id,
 )
-from nodegate.settings import RegistrySettings, Settings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.client import ConsulClient, quote_segment
 from nodegate.store.consul.keys import KeyValues
 

@@ -23,7 +23,8 @@ from nodegate.nodes.registry.consul.cache import CachedInventory
 from nodegate.nodes.registry.consul.nodes import EXTERNAL_SERVICE_ERROR, AssemblyCache, assemble, is_node
 from nodegate.nodes.registry.shared import SharedRegistry
 from nodegate.ports import Clock, Entry, Listing, Registry, version_of
-from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.consul.client import ConsulClient, gather_or_cancel
 from nodegate.store.consul.marker import DataChange
 from nodegate.store.consul.store import ConsulStore

@@ -21,8 +21,9 @@ from nodegate.model import OWNER_LABEL, PROBATION_LABEL, Node, NodeHealth, Owner
 from nodegate.nodes.fabio.instance import META_PREFIX, OPTION_PATH
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, check_id
 from nodegate.ports import Adapter
-from nodegate.settings import ProbeSettings, RegistrySettings, Settings
 from nodegate.settings.labels import FIELD_PREFIX
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import ProbeSettings, Settings
 
 DIGEST_META_KEY = "nodegate-digest"
 """Meta key with a digest of the registration, to detect changes."""

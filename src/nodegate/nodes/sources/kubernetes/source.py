@@ -13,7 +13,7 @@ from nodegate.base.text.redaction import without_login
 from nodegate.errors import Malformed
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
 from nodegate.nodes.sources.workload import LABEL_PREFIX, checked_port
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from nodegate.store.kubernetes.api import Api, connect
 
 WATCH_SECONDS = 40

@@ -10,8 +10,7 @@ from nodegate.base.net.addresses import ipv4_part, local_host_port, split_host_p
 from nodegate.base.text.redaction import shown_url
 from nodegate.components import GatewayContext
 from nodegate.errors import BadDocument, NodegateError, Refused, Unavailable
-from nodegate.health import assess
-from nodegate.health.rules import criteria_of
+from nodegate.health.rules import assess, criteria_of
 from nodegate.kinds import adapter_of
 from nodegate.kinds.detect import candidates, description, is_node
 from nodegate.model import Failure, Intent, Node, Ownership, Reading
@@ -19,7 +18,8 @@ from nodegate.model.companions import LABEL
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.second_api import find_grpc
 from nodegate.nodes.records.pools import endpoint_key, ids_by_endpoint
-from nodegate.settings import ProbeSettings, default_id
+from nodegate.settings.nodes import default_id
+from nodegate.settings.sections import ProbeSettings
 from nodegate.web.api import intents
 from nodegate.web.dashboard.actions import ACTOR, APPLY_TIMEOUT, ActionResult, perform
 from nodegate.web.dashboard.dialogs import ownership_select

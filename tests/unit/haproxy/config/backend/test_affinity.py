@@ -6,7 +6,7 @@ from nodegate.haproxy.config.backend.affinity import affinity_lines, has_affinit
 from nodegate.kinds import adapters
 from nodegate.model import Traffic
 from nodegate.model.lanes import LaneConfig
-from nodegate.settings import PoolSettings
+from nodegate.settings.pools import PoolSettings
 
 
 @pytest.mark.parametrize(("kind", "expected"), [("iri", True), ("evm", True), ("http", False)])

@@ -16,7 +16,8 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.model import Traffic
-from nodegate.settings import Settings, default_id
+from nodegate.settings.nodes import default_id
+from nodegate.settings.sections import Settings
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 BODY = Traffic(method_key="method")

@@ -11,7 +11,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def test_lanes_of_the_only_pool_are_looked_for_by_name_those_that_take_the_most_first() -> None:

@@ -7,7 +7,7 @@ import pytest
 from nodegate.haproxy.config.frontend import acme
 from nodegate.haproxy.config.frontend.registration import BACKEND, backends, frontend_lines, matches
 from nodegate.haproxy.protocol.reports import parse_servers
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 def portal(**table: object) -> Settings:

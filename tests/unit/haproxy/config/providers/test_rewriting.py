@@ -13,7 +13,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds.probe_errors import is_throttled
 from nodegate.model import Answer, Seconds, Traffic
 from nodegate.model.runtime_maps import transport_name
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 
 @pytest.mark.parametrize("http2", [False, True])

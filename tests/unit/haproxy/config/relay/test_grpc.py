@@ -14,7 +14,7 @@ from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.model import Traffic
 from nodegate.policy.compiler.pools import compile_policy
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 

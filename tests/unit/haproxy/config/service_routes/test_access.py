@@ -10,7 +10,7 @@ from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import services_of
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 APR1 = "$apr1$TqI9WECO$LHZB2DqRlk9nObiB6vJG9."
 MIXED = (("staff", (("anna", "$6$a$b"), ('o"]]=', APR1))),)

@@ -26,7 +26,7 @@ from nodegate.haproxy.config.service_routes.maps import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.model.routes import PlacedRoute, Redirect, RouteActions, Variant
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 from support.dataplane.fabio_lookup import lookup
 
 

@@ -13,7 +13,7 @@ from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.service_routes.maps import services_of
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.model.routes import PlacedRoute, Redirect, RouteActions, Variant
-from nodegate.settings import Settings
+from nodegate.settings.sections import Settings
 
 PLAIN = PlacedRoute(host="a.com", path="/", variants=(Variant(pool="web", treatment=RouteActions()),))
 SHARED = PlacedRoute(host="a.com", path="/", variants=(*PLAIN.variants, *PLAIN.variants))

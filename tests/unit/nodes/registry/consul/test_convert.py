@@ -9,7 +9,9 @@ import pytest
 from nodegate.model import Intent, Node, Ownership, Provider, Source
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.convert import import_services, service_definitions
-from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import ProbeSettings
 from support.dataplane.fabio_rig import instance
 
 COMMANDS = """\

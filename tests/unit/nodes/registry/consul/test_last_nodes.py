@@ -11,7 +11,8 @@ from contract.registry_contract import FixedClock
 from nodegate.model import Instant, Intent, Node, Status
 from nodegate.nodes.records.pools import LAST_NODE_GRACE_SECONDS
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.settings import FabioSettings, RegistrySettings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
 from nodegate.store.consul.client import ConsulClient
 from support.cluster.consul import ConsulAgent
 

@@ -17,7 +17,7 @@ from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.nodes import CatalogNodes
 from nodegate.nodes.records.node import Records, StoredNode, read_records, read_stored, write_record
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, AssemblyCache, assemble, check_id
-from nodegate.settings import FabioSettings
+from nodegate.settings.fabio import FabioSettings
 
 OWN = Node(id="own", url="http://10.0.0.1:1", kind="iri", version=7)
 PASSING = Check(id="c", name="c", status="passing", service_id="their")

@@ -25,7 +25,9 @@ from nodegate.model import (
 from nodegate.nodes.records.node import StoredNode
 from nodegate.nodes.registry.consul.publisher import Publisher, sync_interval
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.client import ConsulClient
 from nodegate.store.recovery.store import NODES_PREFIX
 from support import until

@@ -27,7 +27,9 @@ from nodegate.model import (
 )
 from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
-from nodegate.settings import FabioSettings, RegistrySettings, Settings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import Settings
 from nodegate.store.consul.client import ConsulClient
 from nodegate.store.consul.keys import KeyValues
 from nodegate.store.recovery.store import MARKER_KEY, NODES_PREFIX

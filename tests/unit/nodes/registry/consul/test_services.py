@@ -21,7 +21,9 @@ from nodegate.nodes.registry.consul.services import (
     health_check,
     health_status,
 )
-from nodegate.settings import FabioSettings, ProbeSettings, RegistrySettings, Settings
+from nodegate.settings.fabio import FabioSettings
+from nodegate.settings.registry import RegistrySettings
+from nodegate.settings.sections import ProbeSettings, Settings
 
 NODE = Node(
     id="n1", url="https://10.0.0.1:14265/api", kind="iri", pool="main", weight=50, options={"pow": True}

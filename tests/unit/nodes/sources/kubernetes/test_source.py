@@ -16,7 +16,7 @@ from aiohttp import web
 from nodegate.errors import NodegateError, Unavailable
 from nodegate.nodes.sources.kubernetes import source as module
 from nodegate.nodes.sources.kubernetes.source import KubernetesSource
-from nodegate.settings import SourceSettings
+from nodegate.settings.registry import SourceSettings
 from nodegate.store.kubernetes import api as client
 from support import free_port
 from support.cluster.listings import KUBERNETES, KubernetesApi, kubernetes_api
