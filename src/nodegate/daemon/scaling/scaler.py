@@ -34,9 +34,8 @@ from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.monitoring.telemetry.logs import LogEvent, record
 from nodegate.nodes.records.node import new_node
 from nodegate.nodes.records.pools import conflicts
-from nodegate.planner import scaling
-from nodegate.planner.scaling.decide import RateMeter
-from nodegate.planner.scaling.ledger import is_own, read_ledgers, write_ledgers
+from nodegate.planner.scaling.decide import RateMeter, decide, with_surplus_noted
+from nodegate.planner.scaling.ledger import is_own, own_id, read_ledgers, settle, write_ledgers
 from nodegate.planner.scaling.values import (
     Action,
     Ledger,
@@ -186,9 +185,9 @@ class Scaler:
         for pool, rules in self.pools.items():
             facts = self._facts(pool, rules)
             if not facts.blind:
-                ledger = scaling.settle(self._ledgers.ledger(pool), facts)
-                await self._ledgers.save(pool, scaling.with_surplus_noted(facts, ledger))
-            decision = scaling.decide(facts, self._ledgers.ledger(pool))
+                ledger = settle(self._ledgers.ledger(pool), facts)
+                await self._ledgers.save(pool, with_surplus_noted(facts, ledger))
+            decision = decide(facts, self._ledgers.ledger(pool))
             self.context.telemetry.set_sizes(
                 pool,
                 wanted=decision.wanted,
@@ -244,7 +243,7 @@ class Scaler:
         pool = facts.pool
         action = decision.action
         failure = ""
-        name = decision.node or scaling.own_id(pool, "".join(secrets.choice(_LETTERS) for _ in range(6)))
+        name = decision.node or own_id(pool, "".join(secrets.choice(_LETTERS) for _ in range(6)))
         decision = replace(decision, node=name)
         self._busy[pool] = f"{_DOING[action]} {name}"
         act = {Action.START: self._start, Action.DRAIN: self._drain, Action.STOP: self._stop}
@@ -364,7 +363,7 @@ class Scaler:
     def _row(self, pool: str, rules: ScalingSettings) -> ScalingRow:
         facts = self._facts(pool, rules)
         ledger = self._ledgers.ledger(pool)
-        decision = scaling.decide(facts, ledger)
+        decision = decide(facts, ledger)
         rate = self._meters[pool].rate()
         own = tuple(
             OwnNode(
@@ -397,10 +396,10 @@ class Scaler:
     def _next_request(self, facts: ScalingFacts, ledger: Ledger) -> NextRequest | None:
         """The command that would run next, ignoring the cooldown; None if there is nothing to do."""
         rules = facts.rules
-        decision = scaling.decide(facts, replace(ledger, acted_at=None, failures=0))
+        decision = decide(facts, replace(ledger, acted_at=None, failures=0))
         if decision.action is Action.NOTHING:
             return None
-        name = decision.node or scaling.own_id(facts.pool, "xxxxxx")
+        name = decision.node or own_id(facts.pool, "xxxxxx")
         action = Action.START if decision.action is Action.START else Action.STOP
         if own := ledger.own.get(name):
             kind = own.kind
