@@ -9,16 +9,15 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
 from xdist.workermanage import WorkerController
 
-from nodegate import cli
 from nodegate.haproxy.guard import library
 from support import memory_folder, state_folder
+from support.caches import install_caches
 from support.daemon.starting import fork_server, use_fork_server
 from support.dataplane.haproxies import ALL_VERSIONS, ON_BOTH, VERSIONS, haproxy
 from support.hosts.hostimage import CACHE
@@ -26,8 +25,7 @@ from support.plugins.order import long_first
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
-# Building a command's parser takes longer than most commands. A real process does it once too.
-cli.load = cache(cli.load)
+install_caches()
 
 pytest_plugins = [
     "pytester",

@@ -8,23 +8,26 @@ import os
 import sys
 import threading
 from collections.abc import Sequence
-from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
 
 from nodegate import cli
+from nodegate.base.files import kept
 from nodegate.base.process import programs
 from nodegate.daemon.relay_control import process as relay_process
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import build_static_config
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.guard import library
+from nodegate.haproxy.runtime.store import PROGRAMS
 from nodegate.kinds import adapters
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.pools import compile_policy
 from nodegate.settings.sections import Settings
 from nodegate.web.api.app import api_router
+from support.caches import cached_programs, install_caches
 from support.daemon.forking import MAX_REPORT_BYTES, request_fork, serve
 
 LATE = (
@@ -34,6 +37,8 @@ LATE = (
     "nodegate.cli.shared.detection",
     "nodegate.daemon.cluster.cluster",
     "nodegate.daemon.wiring.daemon",
+    "nodegate.chains.beacon.daemon",
+    "nodegate.chains.evm.cache_proofs",
     "nodegate.chains.evm.data_checks",
     "nodegate.chains.rebased.data_checks",
     "nodegate.nodes.probe.http2",
@@ -78,7 +83,6 @@ def exit_without_teardown(code: int) -> NoReturn:
 
 def warm_caches() -> None:
     """Do once what each command or gateway would do at its start."""
-    cli.load = cache(cli.load)
     for command in cli.COMMANDS:
         cli.load(command)
     for kind in ("beacon", "evm", "iri", "rebased"):
@@ -88,6 +92,8 @@ def warm_caches() -> None:
         build_static_config(
             Settings(), ["main"], {"main": adapters()[kind].traffic}, Paths(directory=Path()), guarded
         )
+    for content in (library.content(), *(lua.source.encode() for lua in PROGRAMS)):
+        kept.zlib.compress(content, 1)
     for route in api_router().routes:
         route.matches({"type": "http", "method": "GET", "path": "/unknown", "headers": []})
 
@@ -96,6 +102,8 @@ if __name__ == "__main__":
     gc.disable()
     for module in LATE:
         import_module(module)
+    install_caches()
+    cached_programs().__enter__()
     warm_caches()
     fork_relays(sys.argv[1])
     serve("nodegate")

@@ -25,8 +25,11 @@ def show_command_line(*arguments: str) -> None:
 if __name__ == "__main__":
     gc.disable()
     from nodegate import relay
+    from nodegate.base.chains import parts
     from nodegate.relay import __main__ as program
 
+    for name in ("relay", "routing", "cache_proofs"):
+        parts(name)
     serve(relay.__name__)
     os.setsid()
     show_command_line("-m", *sys.argv)

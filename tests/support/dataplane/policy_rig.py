@@ -21,6 +21,7 @@ from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.runtime import driver
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.kinds import adapters
 from nodegate.model import Change, ChangeKind, Plan, Routing
@@ -32,6 +33,8 @@ from nodegate.policy.active import PolicyApplied
 from nodegate.relay.members import Members
 from nodegate.relay.server import serve
 from support import until
+from support.caches import cached_programs
+from support.certificates import Authority
 from support.dataplane.dataplane_support import Answer, Node, Response, Rig, call, server
 
 BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
@@ -131,7 +134,8 @@ class PolicyRig(Rig):
         await self._service.aclose()
 
     def new_driver(self) -> HaproxyDriver:
-        self.driver = HaproxyDriver(self.settings, self.state)
+        with patch.object(driver, "system_ca_bundle", self._small_ca_bundle):
+            self.driver = HaproxyDriver(self.settings, self.state)
         self.policies = Policies(self.settings, self.state / "policies", self.driver)
         file = self.state / "policies" / f"{self.kind}.toml"
         if not file.exists():
@@ -140,10 +144,18 @@ class PolicyRig(Rig):
         self.reshape()
         return self.driver
 
+    def _small_ca_bundle(self) -> Path:
+        """HAProxy would take a tenth of a second to load the system's CAs, none of which has signed a test's node."""
+        file = self.state / "system-ca.pem"
+        if not file.exists():
+            file.write_text(Authority().pem)
+        return file
+
     def reshape(self) -> StaticConfig:
         """The static config that a reconciliation would want now."""
         pools = {"main": self.kind}
-        guarded = replace(self.policies.guarded(pools), sharing=self.sharing)
+        with cached_programs():
+            guarded = replace(self.policies.guarded(pools), sharing=self.sharing)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
         with _one_thread():
