@@ -6,6 +6,9 @@ import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
+import tomllib
+from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
@@ -33,7 +36,23 @@ def sources_of(release: Path) -> Path:
             subprocess.run([sys.executable, ROOT / "scripts/build_guard.py", draft], check=True)
             subprocess.run([sys.executable, "-m", "compileall", "-q", draft / "src"], check=True)
             draft.rename(checkout)
+        _add_entry_points(checkout)
     return checkout / "src"
+
+
+def _add_entry_points(checkout: Path) -> None:
+    """Give the release a copy of this environment's package metadata, but with the release's own entry points."""
+    (installed,) = Path(sysconfig.get_path("purelib")).glob("nodegate-*.dist-info")
+    target = checkout / "src/nodegate.dist-info"
+    if target.exists():
+        return
+    project = tomllib.loads((checkout / "pyproject.toml").read_text())["project"]
+    points = ConfigParser()
+    points.read_dict({"console_scripts": project["scripts"], **project["entry-points"]})
+    draft = shutil.copytree(installed, checkout / "metadata", dirs_exist_ok=True)
+    with (draft / "entry_points.txt").open("w") as file:
+        points.write(file)
+    draft.rename(target)
 
 
 def program_of(release: Path) -> Path:

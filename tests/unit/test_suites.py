@@ -63,7 +63,7 @@ def test_some_change_needs_each_folder_of_scenarios() -> None:
         (
             "src/nodegate/chains/rebased_grpc/relay/proxy.py",
             "scenarios/chains/test_grpc.py",
-            "scenarios/chains/test_geth.py",
+            "scenarios/keys/test_api_keys.py",
         ),
         (
             "src/nodegate/chains/rebased_grpc/relay/proxy.py",

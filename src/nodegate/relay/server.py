@@ -123,13 +123,14 @@ class Server:
         self._budget = MemoryBudget(total_for(own_resources().memory))
         self._gateway = Client(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
+        self._nodes = Nodes(paths.evidence_socket)
         guards = self._dispatcher.guards
         services = Services(
             paths=paths,
             budget=self._budget,
             guards=guards,
             gateway=self._gateway,
-            nodes=Nodes(paths.evidence_socket),
+            nodes=self._nodes,
             lanes=self._dispatcher.lanes,
             limits=Limits(self._budget),
         )
@@ -257,6 +258,7 @@ class Server:
         await self._declared.close()
         await self._admission.close()
         await self._dispatcher.close()
+        await self._nodes.close()
         self._referrals.close()
         self._gateway.close()
 

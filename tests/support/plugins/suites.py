@@ -50,6 +50,7 @@ CONSISTENCY = (
     "consistency/audits/test_seeds.py",
     "consistency/test_schedules.py",
     "consistency/volunteers/test_seeds.py",
+    "released/test_payments.py",
     "released/test_upgrade.py",
     "scenarios/trust/test_preference_errors.py",
 )

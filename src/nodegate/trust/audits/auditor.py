@@ -88,7 +88,6 @@ class Auditor:
 
     async def close(self) -> None:
         await self._tasks.close()
-        await self._nodes.close()
 
     async def handle(self, request: Request) -> None:
         """Handle a request that carries a sampled response from HAProxy, or the pools' state from the daemon. HAProxy

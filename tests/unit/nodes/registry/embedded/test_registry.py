@@ -29,6 +29,7 @@ from nodegate.errors import Conflict, Unavailable
 from nodegate.model import Node
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
+from nodegate.store.database_file import backup_of
 from support import TEST_TIMEOUT, until
 from support.disks import reading
 
@@ -289,7 +290,7 @@ async def leave_commits_in_wal(opener: Opener, path: Path) -> None:
     """As a crash does during another program's read. The backup has the node `kept`, and the WAL also `later`."""
     registry = opener()
     await registry.put(a_node("kept"))
-    await registry.copy(embedded.backup_of(path))
+    await registry.copy(backup_of(path))
     with reading(path):
         await registry.put(a_node("later"))
         await registry.close()
