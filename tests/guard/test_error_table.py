@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from nodegate.errors import BadDocument
 from nodegate.haproxy.guard.library import Guard
 from nodegate.kinds import adapters
-from nodegate.kinds.error_tables import COMMON, _table
+from nodegate.kinds.error_tables import _common_table
 from nodegate.kinds.policies import load_policy
 from nodegate.model import Instant
 from nodegate.model.call_stats import CallOutcome
@@ -43,7 +43,7 @@ def test_every_shipped_entry_has_a_source_and_a_sample_that_it_matches_first(kin
     policy = load_policy(kind).policy
     guard = Guard(kind, program_parts(policy))
     # A kind may override the common entries, which follow its own.
-    own = policy.errors if kind == "evm" else policy.errors[: -len(_table(COMMON))]
+    own = policy.errors if kind == "evm" else policy.errors[: -len(_common_table())]
     for index, each in enumerate(own):
         assert each.sample is not None, each
         assert each.source, each

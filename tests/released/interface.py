@@ -41,10 +41,12 @@ RECORD = Path(__file__).with_name("interface")
 PYTHON = (
     ("nodegate.lab.process", "LabProcess"),
     ("nodegate.model", "Responses"),
+    ("nodegate.monitoring.alerting.channels", "Channel"),
+    ("nodegate.monitoring.alerting.notices", "Document"),
     ("nodegate.ports", "Adapter"),
     ("nodegate.ports", "BlockReader"),
 )
-"""Names that the user docs offer in their text. Those that their code imports are found there."""
+"""Names that the user docs offer in their text, or that the last release's examples import. Those that their code imports are found there."""
 
 
 def interface() -> set[str]:

@@ -120,6 +120,15 @@ class SourceSettings(Protocol):
     def url(self) -> str: ...
 
     @property
+    def scheme(self) -> str: ...
+
+    @property
+    def pool(self) -> str: ...
+
+    @property
+    def kind(self) -> str | None: ...
+
+    @property
     def options(self) -> Mapping[str, Scalar | list[Scalar]]:
         """The keys besides `url`, `pool`, `kind` and `ownership`."""
 
