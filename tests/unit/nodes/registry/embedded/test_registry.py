@@ -29,7 +29,7 @@ from nodegate.errors import Conflict, Unavailable
 from nodegate.model import Node
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
-from nodegate.store.database_file import backup_of
+from nodegate.store.database_file import _backup_hint, backup_of
 from support import TEST_TIMEOUT, until
 from support.disks import reading
 
@@ -307,7 +307,7 @@ async def test_the_advised_command_restores_the_backup_without_the_old_wal(
     opener: Opener, path: Path
 ) -> None:
     await leave_commits_in_wal(opener, path)
-    command = embedded._backup_hint(path).split("`")[1]
+    command = _backup_hint(path).split("`")[1]
     shell = await asyncio.create_subprocess_shell(command)
     assert await shell.wait() == 0
     assert [node.id for node in (await opener().read()).nodes] == ["kept"]
