@@ -261,6 +261,25 @@ async def test_without_the_relay_a_client_that_has_read_state_leaves_its_dead_no
         assert [(await pool.send(*NONCE)).json.get("result") for _ in range(3)] == ["5a"] * 3
 
 
+@pytest.mark.parametrize("ahead", range(3))
+async def test_without_the_relay_an_older_head_is_retried_at_more_than_one_node(ahead: int) -> None:
+    async with two_nodes(f"{BEHIND}[methods.eth_blockNumber]\ncache = 0\n") as pool:
+        further = {name: Chain() for name in ("three", "four")}
+        added = [(chain, await pool.rig.serve(name, chain.respond)) for name, chain in further.items()]
+        await pool.probe(*added)
+        await pool.rig.stop_relay()
+        nodes = {node.name: (chain, node) for chain, node in added}
+        nodes |= {
+            pool.own_node.name: (pool.own, pool.own_node),
+            pool.other_node.name: (pool.other, pool.other_node),
+        }
+        own, own_node = nodes.pop((await pool.send("eth_blockNumber")).headers["x-nodegate-node"])
+        own.height = list(nodes.values())[ahead][0].height = 6
+        assert await pool.read("eth_blockNumber") == "0x6"
+        await own_node.stop()
+        assert await pool.read("eth_blockNumber") == "0x6"
+
+
 async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
     async with two_nodes() as pool:
         await pool.read(*LATEST)

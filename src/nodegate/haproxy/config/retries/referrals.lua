@@ -174,8 +174,8 @@ do
   end
 
   -- The one rule for a referral that the relay does not take, in the form of its instruction: the best node that HAProxy
-  -- knows gets the request, but only one response is discarded for it. Then a node's error reaches the client, and a
-  -- response that may mislead is refused. A wrong guess is safe, because each response is checked.
+  -- knows gets the request. A node's error is retried once, and then reaches the client. A response that may mislead is
+  -- retried while nodes and retries last, and then refused. A wrong guess is safe, because each response is checked.
   --
   -- `doubt` is the message for that refusal; nil if the response cannot mislead. Before an attempt, it says that no
   -- response could be checked.
@@ -187,7 +187,8 @@ do
       local moves = server and (is_better or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED)) and not txn:get_var(Var.PINNED)
       return { refusal = doubt, ahead = moves and server.name }
     end
-    if (doubt or referral.fault) and server and referral.can_retry and not failover.has_discarded_response(txn) then
+    local is_worth_retry = doubt or (referral.fault and not failover.has_discarded_response(txn))
+    if is_worth_retry and server and referral.can_retry then
       local reason = referral.fault or ((referral.cause == "older" or referral.cause == "range") and "older" or "behind")
       local tried = (txn:get_var(Var.TRIED) or "") .. " " .. referral.server .. "=" .. reason
       return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
