@@ -120,8 +120,8 @@ def read_kind_files(folder: Path | None) -> KindFiles:
 def built_in_kind_files() -> Mapping[str, Path]:
     """The paths of the shipped TOML files that define node kinds, by kind. Files without a table `probe` are left out:
     they hold only the policy of a kind that is written in Python."""
-    paths = (folder / f"{folder.name}.toml" for folder in chain_folders().values())
-    return {path.stem: path for path in paths if b"[probe]" in path.read_bytes().splitlines()}
+    paths = {kind: folder / f"{folder.name}.toml" for kind, folder in chain_folders().items()}
+    return {kind: path for kind, path in paths.items() if re.search(rb"(?m)^\[probe]", path.read_bytes())}
 
 
 @dataclass(slots=True)
