@@ -84,7 +84,8 @@ PING_INTERVAL = 30.0
 """Seconds between pings on a client's idle WebSocket. A client that misses a pong is disconnected."""
 
 DRAIN_TIMEOUT = 3.0
-"""Seconds that in-flight requests get to finish when the relay is stopped or replaced."""
+"""Seconds that in-flight requests get to finish when the relay is stopped. A relay that is replaced waits as long as a
+worker does, because the gateway keeps running."""
 
 TAKEOVER_CHECK_INTERVAL = 0.2
 """Seconds between checks whether another relay has taken over the socket, while one is starting."""
@@ -431,15 +432,17 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     # none, the daemon has already renamed the socket.
     with suppress(FileNotFoundError):
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
-    jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
+    replaced = asyncio.create_task(_until_replaced(paths, stop))
+    jobs = [replaced, asyncio.create_task(server.maintain())]
     jobs.append(asyncio.create_task(Workers(directory, shared, max_workers(own_resources())).run()))
     await stop.wait()
+    patience = WORKER_DRAIN_TIMEOUT if replaced.done() else DRAIN_TIMEOUT
     listening.close()
     sharing.close()
     shared.close()
     for job in jobs:
         job.cancel()
-    await server.close(DRAIN_TIMEOUT)
+    await server.close(patience)
 
 
 async def serve_as_worker(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
