@@ -9,6 +9,8 @@ from collections.abc import Sequence
 
 import pytest
 
+from nodegate.daemon.relay_control.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from support import until
 from support.clients.keys import calls_by_method
 from support.daemon.relay_outage import cut_off_relay
@@ -149,6 +151,37 @@ async def test_a_payment_fails_if_the_relay_is_killed_and_is_not_sent_again(
             return not await pool.error_of(pool.other_clients[0])
 
         await until(is_paid, every=0.5)
+
+
+@by_api
+async def test_a_replaced_relay_finishes_its_payments(call: Call, forms: Sequence[str]) -> None:
+    async with one_pool(call) as (gateway, pool):
+        await pool.congest(lambda _: 6.0)
+        payments = asyncio.gather(*map(pool.error_of, pool.other_clients, forms))
+        await until(lambda: pool.own.ailment.calls == len(forms))
+        await RelayProcess(Paths(directory=gateway.state / "haproxy"), bool)._start(lazily=False)
+        assert await payments == [""] * len(forms)
+        assert (pool.own.ailment.calls, pool.volunteers_calls) == (len(forms), 0)
+
+
+@by_api
+async def test_a_slow_payment_goes_to_a_volunteer_once_if_the_trusted_node_dies_with_it(
+    call: Call, forms: Sequence[str]
+) -> None:
+    async with one_pool(call) as (_, pool):
+        pool.timeout = 2 * CLIENT_TIMEOUT
+        await pool.congest(lambda _: SLOW)
+        payments = asyncio.gather(*map(pool.error_of, pool.other_clients, forms))
+        await until(lambda: pool.own.ailment.calls == len(forms))
+        await pool.own.enter("dead")
+        assert (await payments, pool.volunteers_calls) == ([""] * len(forms), len(forms))
+
+
+async def test_a_burst_does_not_queue_at_a_full_trusted_node() -> None:
+    async with one_pool(DRY_RUN_CALL, "classes.heavy.concurrency = 3\n") as (_, pool):
+        await pool.congest(lambda _: 2.0)
+        assert await errors_of(pool, pool.other_clients) == []
+        assert (pool.own.ailment.calls, pool.volunteers_calls) == (3, OTHER_CLIENTS - 3)
 
 
 async def test_a_dry_run_outlasts_a_killed_relay() -> None:

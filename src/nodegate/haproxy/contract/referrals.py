@@ -118,8 +118,8 @@ class RecordText(Struct, frozen=True, kw_only=True):
     """The names of the servers in the request's lane, separated by spaces, if the relay has asked only for these. No
     other field is then set."""
     trusted: str | None = None
-    """A line `SERVER FLAGS` for each trusted node of the request's lane, up to a limit, if the relay has asked only for
-    these. The node that has last served the client comes first."""
+    """A line `SERVER FLAGS MAXCONN` for each trusted node of the request's lane, up to a limit, if the relay has asked
+    only for these. The node that has last served the client comes first."""
     tagged_height: int = 0
     """The height of the newest block that the client has received for a block tag such as `finalized`, if the relay has
     asked about that tag."""

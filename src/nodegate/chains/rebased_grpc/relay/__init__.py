@@ -15,10 +15,13 @@ class Part(RelayPart):
     def __init__(self, services: Services) -> None:
         super().__init__(services)
         whereabouts = Whereabouts(services.nodes, services.guards.members.of, time.monotonic)
-        self._proxy = GrpcProxy(services.paths, services.budget, whereabouts)
+        self._proxy = GrpcProxy(services.paths, services.budget, whereabouts, services.lanes)
 
     def stream_for(self, headers: Mapping[str, str]) -> StreamEndpoint | None:
         return self._proxy.handle if GRPC in headers else None
 
     def stop(self) -> None:
+        self._proxy.end_streams()
+
+    async def close(self) -> None:
         self._proxy.close()

@@ -88,8 +88,8 @@ _DROPPED_REQUEST_HEADERS = frozenset(
 
 
 class GrpcProxy:
-    def __init__(self, paths: Paths, budget: MemoryBudget, whereabouts: Whereabouts) -> None:
-        self._lanes = Lanes(paths.reads_socket)
+    def __init__(self, paths: Paths, budget: MemoryBudget, whereabouts: Whereabouts, lanes: Lanes) -> None:
+        self._lanes = lanes
         self._whereabouts = whereabouts
         self._clients = {
             STREAM: StreamClient(paths.grpc_streams_socket),
@@ -226,13 +226,14 @@ class GrpcProxy:
         if not self._stream_counts[account]:
             del self._stream_counts[account]
 
-    def close(self) -> None:
-        """End all calls, with a status that makes clients retry."""
+    def end_streams(self) -> None:
+        """End the streams, with a status that makes clients retry. Other calls, such as payments, may finish."""
         for stream in self._resumable:
             stream.stop_resuming()
-        for client in self._clients.values():
-            client.close()
-        self._lanes.close()
+        self._clients[STREAM].close()
+
+    def close(self) -> None:
+        self._clients[CALL].close()
 
 
 def _free_bill(request: web.BaseRequest) -> Bill:

@@ -41,6 +41,8 @@ _AUTHORIZATION = "authorization"
 
 _ACL = "prefers_trusted"
 
+_STRICT_ACL = "needs_trusted"
+
 _IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
 
 
@@ -63,9 +65,12 @@ def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Declare the ACL `prefers_trusted`, by which `lane_rules` choose a backend without third parties. HAProxy
-    evaluates it after the gateway's own API keys have been removed from the request."""
+    """Declare the ACLs by which `lane_rules` choose a backend without third parties. HAProxy evaluates them after the
+    gateway's own API keys have been removed from the request."""
     if gateway.mixed:
+        yield words("acl", _STRICT_ACL, f"var({Var.TRUST})", "-m", "str", TrustNeed.ONLY)
+        # The relay's attempt at a named trusted node ends with the last such node, because the relay makes the next.
+        yield words("acl", _STRICT_ACL, f"var({Var.PREFERENCE})", "-m", "beg", f"{Preference.TRUSTED} ")
         yield words("acl", _ACL, f"var({Var.PREFERENCE})", "-m", "beg", Preference.TRUSTED)
     all_hide = gateway.hiding_credentials == gateway.with_trusted_backends
     if gateway.hiding_credentials and all_hide:
@@ -93,7 +98,7 @@ def lane_rules(gateway: GatewaySpec, main_backend: str, lane: str | None, *when:
         name_lane = ()
         trusted_backend = f"{of_pool},concat({suffix}{TRUSTED_SUFFIX})"
     if gateway.mixed:
-        yield words("use_backend", f"%[{trusted_backend}]", "if", *_IS_TRUSTED_ONLY, *when, *name_lane)
+        yield words("use_backend", f"%[{trusted_backend}]", "if", _STRICT_ACL, *when, *name_lane)
     if gateway.with_trusted_backends:
         has_server = cond(f"{trusted_backend},nbsrv", "-m", "bool")
         applies = (_ACL, *when, *unless_found(Var.PINNED_THIRD_PARTY), *name_lane, *has_server)

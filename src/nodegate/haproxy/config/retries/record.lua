@@ -76,7 +76,7 @@ do
       if state then
         local load, limit = state:get_cur_sess() + state:get_pend_conn(), state:get_maxconn()
         local flags = "t" .. ((limit == 0 or load < limit) and "r" or "") .. doubt_flags(query, server.name, load > 0)
-        table.insert(lines, server.id == home and 1 or #lines + 1, server.name .. " " .. flags .. "\n")
+        table.insert(lines, server.id == home and 1 or #lines + 1, server.name .. " " .. flags .. " " .. limit .. "\n")
       end
     end
     return concat(lines)

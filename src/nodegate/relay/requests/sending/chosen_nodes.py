@@ -4,13 +4,14 @@ A *pick* is the value of a request header with which the relay makes HAProxy sen
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PICK
-from nodegate.haproxy.contract.referrals import RecordQuery
+from nodegate.haproxy.contract.referrals import Flag, RecordQuery
 from nodegate.model.lanes import backend_name
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
@@ -27,6 +28,7 @@ class Lanes:
 
     def __init__(self, reads_socket: Path) -> None:
         self._reads = Client(reads_socket)
+        self._claims: Counter[tuple[str, str, str]] = Counter()
 
     def close(self) -> None:
         self._reads.close()
@@ -54,10 +56,26 @@ class Lanes:
         query = RecordQuery(
             pool=pool, backend=backend_name(pool), decision=decision.serialize(), trusted=True, seed=seed
         )
-        with suppress(OSError):
-            if (lines := (await read_record(self._reads, query)).trusted) is not None:
-                return dict(line.split(" ") for line in lines.splitlines())
-        return None
+        try:
+            lines = (await read_record(self._reads, query)).trusted
+        except OSError:
+            return None
+        if lines is None:
+            return None
+        nodes = {}
+        for server, flags, limit in map(str.split, lines.splitlines()):
+            is_claimed = 0 < int(limit) <= self._claims[pool, decision.call.lane, server]
+            nodes[server] = flags.replace(Flag.HAS_ROOM, "") if is_claimed else flags
+        return nodes
+
+    @contextmanager
+    def claim(self, pool: str, decision: Decision, server: str) -> Iterator[None]:
+        slot = Counter([(pool, decision.call.lane, server)])
+        self._claims += slot
+        try:
+            yield
+        finally:
+            self._claims -= slot
 
     async def count(self, pool: str, lines: Sequence[str]) -> None:
         query = RecordQuery(pool=pool, backend=backend_name(pool), decision="", counts="\n".join(lines))

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from nodegate.haproxy.contract.attempts import Attempt, Preference
@@ -47,10 +48,14 @@ _NO_WITNESS = "-"
 
 
 class TrustedNodes(Protocol):
-    """What HAProxy knows about the trusted nodes. Neither method raises if HAProxy does not respond."""
+    """What HAProxy knows about the trusted nodes. No method raises if HAProxy does not respond."""
 
     async def trusted(self, pool: str, decision: Decision, seed: int) -> Mapping[str, str] | None:
         """Return the `Flag`s of the trusted servers in a call's lane, best first; None if they are unknown."""
+
+    def claim(self, pool: str, decision: Decision, server: str) -> AbstractContextManager[None]:
+        """Count one of a server's slots as taken. HAProxy reports free slots to all calls of a burst, because it has
+        seen none of them yet."""
 
     async def count(self, pool: str, lines: Sequence[str]) -> None:
         """Count outcomes for the daemon (`RecordQuery.counts`)."""
@@ -117,7 +122,8 @@ class PreferredCall(Generic[T]):
             self._trusted, {*asked, *self._failed}, is_repeatable=self._is_repeatable
         ):
             asked.add(server)
-            sent, has_raced = await self._at_trusted(server)
+            with self._nodes.claim(self._pool, self._decision, server):
+                sent, has_raced = await self._at_trusted(server)
             if sent.verdict.is_unsent and not has_raced:
                 break
             if not sent.verdict.fault or has_raced or not self._is_repeatable:

@@ -37,6 +37,7 @@ from nodegate.relay.http.client import StreamClient
 from nodegate.relay.members import Members
 from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.requests.sending.chosen_nodes import Lanes
 from support import remove_folder, until
 
 WEB = "application/grpc-web+proto"
@@ -103,6 +104,7 @@ async def haproxy() -> AsyncIterator[Haproxy]:
         paths,
         haproxy.budget,
         Whereabouts(Nodes(paths.evidence_socket), lambda pool: Members(), time.monotonic),
+        Lanes(paths.reads_socket),
     )
     service = web.Server(calls.handle, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
@@ -113,6 +115,7 @@ async def haproxy() -> AsyncIterator[Haproxy]:
         aiohttp.ClientSession(connector=connector) as haproxy.client,
     ):
         yield haproxy
+        calls.end_streams()
         calls.close()
         await until(lambda: haproxy.budget.used == 0, what="all memory is released")
         await service.shutdown(0)

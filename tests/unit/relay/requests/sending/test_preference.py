@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -66,6 +67,9 @@ class Pool:
         now = asyncio.get_running_loop().time()
         flags = {name: each.flags + "d" * (now >= each.in_doubt_at) for name, each in self.nodes.items()}
         return {name: flags[name] for name in flags if name != OWN} if self.is_known else None
+
+    def claim(self, *_: object) -> nullcontext[None]:
+        return nullcontext()
 
     async def count(self, _: str, lines: Sequence[str]) -> None:
         for line in lines:
