@@ -1,5 +1,5 @@
-//! The compiled policy, loaded from the JSON lines that `nodegate.policy.compiler.program` writes. Most struct fields are
-//! filled by reflection, so their names must match the JSON keys. Fields that end in `say` are error messages.
+//! The compiled policy, loaded from the JSON lines that `nodegate.policy.compiler.program` writes. Most struct fields
+//! are filled by reflection, so their names must match the JSON keys. Fields that end in `say` are error messages.
 
 const std = @import("std");
 const Dependence = @import("../cache/epochs.zig").Dependence;
