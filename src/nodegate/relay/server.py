@@ -436,13 +436,13 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     jobs = [replaced, asyncio.create_task(server.maintain())]
     jobs.append(asyncio.create_task(Workers(directory, shared, max_workers(own_resources())).run()))
     await stop.wait()
-    patience = WORKER_DRAIN_TIMEOUT if replaced.done() else DRAIN_TIMEOUT
+    timeout = WORKER_DRAIN_TIMEOUT if replaced.done() else DRAIN_TIMEOUT
     listening.close()
     sharing.close()
     shared.close()
     for job in jobs:
         job.cancel()
-    await server.close(patience)
+    await server.close(timeout)
 
 
 async def serve_as_worker(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:

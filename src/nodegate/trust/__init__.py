@@ -1,1 +1,1 @@
-"""Finds out whether third parties' nodes tell the truth, and suspends those that do not. See docs/concepts/trust.md."""
+"""Checks that third parties' nodes return correct data, and suspends those that do not. See docs/concepts/trust.md."""

@@ -29,10 +29,10 @@ T = TypeVar("T")
 OVERDUE_SECONDS = 4.0
 """How long a call waits at a trusted node that is in doubt, before the client's own node gets it too."""
 
-PATIENCE_SECONDS = 7.0
+STALL_TIMEOUT = 7.0
 """The same for any other trusted node. It is as long as possible for clients that give up after ten seconds."""
 
-READ_PATIENCE_SECONDS = 2.0
+READ_STALL_TIMEOUT = 2.0
 """The same for a call of the class `read`."""
 
 DOUBT_INTERVAL = 0.5
@@ -162,12 +162,12 @@ class PreferredCall(Generic[T]):
     async def _is_stalled(self, attempt: asyncio.Task[Sent[T]], server: str) -> bool:
         """Wait for an attempt at a trusted server. Return True if it has not ended in time."""
         assert self._decision.allowed is not None
-        usual = READ_PATIENCE_SECONDS if self._decision.call.class_ == "read" else PATIENCE_SECONDS
+        usual = READ_STALL_TIMEOUT if self._decision.call.class_ == "read" else STALL_TIMEOUT
         # At least half of the method's timeout is left for the other node.
-        patience = min(usual, self._decision.allowed.timeout_ms / 2000)
+        timeout = min(usual, self._decision.allowed.timeout_ms / 2000)
         now = asyncio.get_running_loop().time
-        deadline = now() + patience
-        await asyncio.wait([attempt], timeout=min(OVERDUE_SECONDS, patience))
+        deadline = now() + timeout
+        await asyncio.wait([attempt], timeout=min(OVERDUE_SECONDS, timeout))
         if not attempt.done():
             await self._count(f"{server} preferred-overdue {self._decision.call.class_} {self._slot}")
         while not attempt.done() and now() < deadline:
