@@ -76,6 +76,15 @@ def free_port() -> int:
     return _PORTS.next()
 
 
+_addresses = itertools.count(1)
+
+
+def new_address(first: int = 127) -> str:
+    """An address in `first`.0.0.0/8 whose /24 this process has not used. The kernel accepts any with 127 as a source."""
+    high, low = divmod(next(_addresses), 256)
+    return f"{first}.{64 + high % 128}.{low}.1"
+
+
 def _is_free(port: int) -> bool:
     with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ssl
 import tempfile
+from functools import cache
 from pathlib import Path
 
 from cryptography import x509
@@ -28,6 +29,12 @@ _SIGNS = x509.KeyUsage(
 
 def _name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+@cache
+def unrelated_authority() -> str:
+    """The certificate of a CA that has signed nothing. It replaces the system's, which take HAProxy 0.1 s to load."""
+    return Authority().pem
 
 
 class Authority:

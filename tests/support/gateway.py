@@ -21,6 +21,7 @@ from nodegate.lab.lab import Lab, LabOptions
 from nodegate.lab.load import Load, LoadOptions, LoadReport
 from nodegate.model import Seconds
 from support import TEST_TIMEOUT, free_port, is_running, remove_folder, state_folder, until, until_sync
+from support.certificates import unrelated_authority
 from support.daemon.starting import Started, start
 
 QUICK = """
@@ -146,6 +147,8 @@ class Gateway:
         self.url = f"{'https' if tls else 'http'}://{self.listen}"
         self.process: asyncio.subprocess.Process | Started | None = None
         self.options: tuple[str, ...] = ()  # further ones of `nodegate up`
+        self.system_cas = self.home / "system-ca.pem"
+        self.system_cas.write_text(unrelated_authority())
         self.prefix: tuple[str, ...] = ()  # what stands before the program, such as `ip netns exec NAME`
         self.waits_to_join = (
             False  # as in production; otherwise the first gateway of a cluster is ready at once
@@ -205,6 +208,7 @@ class Gateway:
         command = (*self.command, "--verbose")  # tests look for changes to HAProxy in the log
         is_clustered = self.config.exists() and b"[registry]" in self.config.read_bytes()
         environ = {"NODEGATE_CLUSTER__JOIN_WAIT": "0"} if is_clustered and not self.waits_to_join else {}
+        environ["SSL_CERT_FILE"] = str(self.system_cas)
         with self._log.open("ab") as log:
             if self.prefix:
                 self.process = await asyncio.create_subprocess_exec(
@@ -299,6 +303,11 @@ class Gateway:
             good = response.status == expect if expect else response.status < 300
             assert good, f"{method} {path}: {response.status} {body!r}"
             return json.loads(body) if body else None
+
+    async def metrics(self) -> str:
+        headers = {"Authorization": f"Bearer {(self.state / 'token').read_text().strip()}"}
+        async with aiohttp.request("GET", f"http://{self.admin}/metrics", headers=headers) as response:
+            return await response.text()
 
     async def readyz(self) -> int | None:
         """The status of /readyz, None while nobody answers."""

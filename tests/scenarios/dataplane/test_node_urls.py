@@ -10,7 +10,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 from support import TEST_TIMEOUT, until
-from support.gateway import QUICK, Gateway, quick_lab
+from support.gateway import POLL_INTERVAL, QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -134,12 +134,11 @@ async def test_labels_filter_nodes_and_reach_the_table_and_the_metrics():
         assert [(row["id"], row["labels"]) for row in rows] == [("eu", {"owner": "[red]Ann", "region": "eu"})]
         assert "owner=[red]Ann, region=eu" in (await gateway.cli("nodes", "list")).out
         sample = 'nodegate_node_labels{label_rack="4",label_region="us",node="us",pool="main"} 1.0'
-        token = {"Authorization": "Bearer " + (gateway.state / "token").read_text().strip()}
-        async with (
-            ClientSession(headers=token) as session,
-            session.get(f"http://{gateway.admin}/metrics") as response,
-        ):
-            assert sample in await response.text()
+
+        async def is_exported() -> bool:
+            return sample in await gateway.metrics()
+
+        await until(is_exported, what="the labels are in the metrics", every=POLL_INTERVAL)
 
 
 @pytest.mark.parametrize(

@@ -140,23 +140,19 @@ async def test_sighup_reloads_and_names_what_needs_a_restart() -> None:
 
 
 @pytest.mark.parametrize("bundle", ["tls_ca", "system"])
-async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(
-    bundle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_after_a_reload_probes_and_calls_trust_a_changed_ca_bundle(bundle: str, tmp_path: Path) -> None:
     ca = Authority()
     file = tmp_path / "ca.pem"
     file.write_text(Authority().pem)
     node = await Node("secure", tls=ca.context(tmp_path, "localhost")).start()
     toml = QUICK
-    if bundle == "system":
-        monkeypatch.setenv("SSL_CERT_FILE", str(file))
-    else:
+    if bundle == "tls_ca":
         toml += f'tls_ca = "{file}"\n'
     toml += f'[[nodes]]\nid = "secure"\nkind = "http"\nurl = "https://localhost:{node.port}"\n'
     try:
         async with Gateway(toml=toml) as gateway, aiohttp.ClientSession() as session:
             await gateway.until_node("secure", lambda row: "not trusted" in str(row["reasons"]), "is refused")
-            file.write_text(ca.pem)
+            (file if bundle == "tls_ca" else gateway.system_cas).write_text(ca.pem)
             await gateway.api("POST", "/api/v1/reload")
             await gateway.until_serving("secure")
 

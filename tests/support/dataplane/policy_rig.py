@@ -34,7 +34,7 @@ from nodegate.relay.members import Members
 from nodegate.relay.server import serve
 from support import until
 from support.caches import cached_programs
-from support.certificates import Authority
+from support.certificates import unrelated_authority
 from support.dataplane.dataplane_support import Answer, Node, Response, Rig, call, server
 
 BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
@@ -145,10 +145,9 @@ class PolicyRig(Rig):
         return self.driver
 
     def _small_ca_bundle(self) -> Path:
-        """HAProxy would take a tenth of a second to load the system's CAs, none of which has signed a test's node."""
         file = self.state / "system-ca.pem"
         if not file.exists():
-            file.write_text(Authority().pem)
+            file.write_text(unrelated_authority())
         return file
 
     def reshape(self) -> StaticConfig:
