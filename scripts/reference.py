@@ -27,9 +27,9 @@ from nodegate import cli
 from nodegate.cli.shared.help import choices_of, value_types
 from nodegate.haproxy.config import firewall
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
 from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE
 from nodegate.host.neighbours import exporter
 from nodegate.host.sockets import gauge
 from nodegate.model.refusals import INTERNAL_ERROR

@@ -21,6 +21,10 @@ class Style(Enum):
     """Status 200 without a body. The error is in the headers grpc-status and grpc-message."""
 
 
+BLOCK_UNAVAILABLE = "block-unavailable"
+"""The error name, sent in the header X-Nodegate-Rule, for a request that needs a block which no node is known to
+have."""
+
 MESSAGES = {
     400: "the request is not valid HTTP",
     403: "not allowed here",

@@ -70,8 +70,8 @@ class SharedRegistry(Registry):
             return False
         self._listing = listing
         entries = (one for one in listing.entries.values() if one.key != MARKER_KEY)
-        texts = {one.key.removeprefix(NODES_PREFIX): (one.value, one.version) for one in entries}
-        self._records = read_records(texts, self._parsed)
+        stored = {one.key.removeprefix(NODES_PREFIX): (one.value, one.version) for one in entries}
+        self._records = read_records(stored, self._parsed)
         return True
 
     def _start_from(self, listing: Listing, container: str = "") -> None:

@@ -294,8 +294,10 @@ class Admission:
         fetch = None
         if not cache.state.sources[group.node].is_provider:
             fetch = partial(self._fetch, cache, group.node, height)
-        checks = self._checks.setdefault((cache.name, cache.state.identity, proofs), proofs())
-        return await checks.accepts(group.method, height, candidate.entry.value, fetch)
+        key = (cache.name, cache.state.identity, proofs)
+        if key not in self._checks:
+            self._checks[key] = proofs()
+        return await self._checks[key].accepts(group.method, height, candidate.entry.value, fetch)
 
     async def _fetch(self, cache: PoolCache, node: str, height: int, query: Query) -> bytes | None:
         return await _cached(cache, height, query) or await self._witnesses.fetch(cache, node, query)

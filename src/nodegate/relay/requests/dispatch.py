@@ -94,9 +94,8 @@ class Dispatcher:
 
     async def close(self) -> None:
         self._finality.close()
-        for handler in (self._broadcasts, self._rest_broadcasts, self._finalized):
+        for handler in (self._broadcasts, self._rest_broadcasts, self._finalized, self.lanes):
             await handler.close()
-        self.lanes.close()
 
     async def handle(self, request: Request) -> None:
         """Serve one request that HAProxy has passed to the relay. HAProxy has already checked its

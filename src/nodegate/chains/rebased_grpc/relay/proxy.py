@@ -181,7 +181,7 @@ class GrpcProxy:
         send: Callable[[], Awaitable[Upstream]] = first
         # HAProxy attaches the decision only to calls with `prefer_trusted`.
         if request.headers[GRPC] == CALL and (decision := decision_in(request.headers.get(DECISION, ""))):
-            members = self._whereabouts.members(bill.pool)
+            members = self._whereabouts.members_of(bill.pool)
             send = partial(send_preferred, self._lanes, members, decision, bill, first, again)
         return await Lookup(
             pool=bill.pool,

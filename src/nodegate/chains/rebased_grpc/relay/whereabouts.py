@@ -63,7 +63,7 @@ time at which the entry expires. The oldest entry comes first."""
 class Whereabouts:
     def __init__(self, nodes: Nodes, members_of: Callable[[str], Members], now: Callable[[], float]) -> None:
         self._nodes = nodes
-        self._members_of = members_of
+        self.members_of = members_of
         self._now = now
         self._shown: _Table = OrderedDict()
         self._sent: _Table = OrderedDict()
@@ -72,9 +72,6 @@ class Whereabouts:
         """The time until which a node that has timed out is not asked for missing items or for its head, by pool and
         server name."""
         self._rounds: defaultdict[str, HeadsRound] = defaultdict(HeadsRound)
-
-    def members(self, pool: str) -> Members:
-        return self._members_of(pool)
 
     def note_sent(self, pool: str, digests: Sequence[bytes]) -> None:
         self._note(self._sent, pool, digests, _Sighting("", self._now() + SENT_SECONDS))
@@ -85,7 +82,7 @@ class Whereabouts:
     def note_shown(self, pool: str, node: str, subjects: Sequence[bytes]) -> None:
         """Remember that a node has returned the items with the ids in `subjects`, so that calls which miss them
         elsewhere can be repeated there. Third parties are ignored, so that they cannot attract other nodes' clients."""
-        if self._members_of(pool).trust.is_trusted(node):
+        if self.members_of(pool).trust.is_trusted(node):
             self._note(self._shown, pool, subjects, _Sighting(node, self._now() + SIGHTING_SECONDS))
 
     def are_just_sent(self, pool: str, digests: Sequence[bytes]) -> bool:
@@ -98,7 +95,7 @@ class Whereabouts:
     def keeping_more(self, pool: str, nodes: Iterable[str]) -> list[str] | None:
         """Return the server names of the nodes that keep more old data than all `nodes` together, even if they are
         down. The one with the most object versions comes first. None if it is not known what the pool's nodes keep."""
-        if not (holdings := self._members_of(pool).holdings):
+        if not (holdings := self.members_of(pool).holdings):
             return None
         servers = nodes_with_more(HISTORY, [self.server_of(pool, node) for node in nodes], holdings)
         return sorted(servers, key=lambda server: holdings[server].objects)
@@ -108,7 +105,7 @@ class Whereabouts:
 
     def server_of(self, pool: str, node: str) -> str:
         """HAProxy's name for the node; its id if it has just left service."""
-        return self._members_of(pool).servers.get(node, node)
+        return self.members_of(pool).servers.get(node, node)
 
     def witness(self, pool: str, subjects: Sequence[bytes], lacking: str) -> str | None:
         """Return the server name of a node that has recently returned one of the items with the ids in `subjects`, or
@@ -122,7 +119,7 @@ class Whereabouts:
 
         `lacking` is the node that did not find an item when it was at `height`. It may be chosen itself, if it has
         advanced since."""
-        members = self._members_of(pool)
+        members = self.members_of(pool)
         nodes = members.first_tier(
             [node for node in self._responsive(pool) if members.trust.is_trusted(node)]
         )
@@ -140,7 +137,7 @@ class Whereabouts:
         """Await `call`, a request to `server`, and return its result. If it times out after `seconds`, return None, and
         stop asking that server for a while. A distant server gets extra time."""
         try:
-            async with asyncio.timeout(seconds + self._members_of(pool).allowance(server)):
+            async with asyncio.timeout(seconds + self.members_of(pool).allowance(server)):
                 return await call
         except TimeoutError:
             now = self._now()
@@ -149,7 +146,7 @@ class Whereabouts:
             return None
 
     def _responsive(self, pool: str) -> dict[str, str]:
-        servers = self._members_of(pool).servers.items()
+        servers = self.members_of(pool).servers.items()
         now = self._now()
         return {node: server for node, server in servers if self._avoided.get((pool, server), now) <= now}
 

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.language.responses import JSON, UNCACHED, return_ac
 from nodegate.haproxy.config.language.syntax import Line, Words, stick_table, words
 from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.decision import Part
-from nodegate.haproxy.contract.errors import GRPC_CODES, Style
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE, GRPC_CODES, Style
 from nodegate.haproxy.contract.headers import RULE
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.samples import BLOCK_SERVER
@@ -45,9 +45,6 @@ MAX_QUEUED, MAX_QUEUED_READS = 2, 50
 """The average queue length per node above which requests overflow from their sticky node to others. The higher limit is
 for the lane `read`, whose cheap calls finish quickly."""
 
-BLOCK_UNAVAILABLE = "block-unavailable"
-"""The error name, sent in the header X-Nodegate-Rule, for a request that needs a block which no node is known to
-have."""
 
 _NOT_CAUGHT_UP = "no node has caught up with the checkpoint that you have seen"
 GRPC_UNAVAILABLE = return_action(

@@ -43,7 +43,7 @@ _ACL = "prefers_trusted"
 
 _STRICT_ACL = "needs_trusted"
 
-_IS_TRUSTED_ONLY = if_equals(Var.TRUST, TrustNeed.ONLY)
+_NEEDS_TRUSTED = (f"var({Var.TRUST})", "-m", "str", TrustNeed.ONLY)
 
 
 def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -59,7 +59,7 @@ def trust_lines(gateway: GatewaySpec) -> Iterator[Words]:
     if any(policy.subscriptions for policy in gateway.policies):
         # Refuse subscriptions and filters if the client demands trusted nodes (`trusted_only`). The relay serves all
         # subscribers from one feed of blocks, which comes from third parties while no trusted node is available.
-        yield set_var(Var.RULE, "str(trusted-only)", *_IS_TRUSTED_ONLY, *if_lane(SUBSCRIPTIONS_LANE))
+        yield set_var(Var.RULE, "str(trusted-only)", *cond(*_NEEDS_TRUSTED), *if_lane(SUBSCRIPTIONS_LANE))
         yield set_var(Var.CODE, f"int({NO_SUCH_METHOD})", *if_found(Var.RULE))
         yield stop_if_refused()
 
@@ -68,7 +68,7 @@ def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Declare the ACLs by which `lane_rules` choose a backend without third parties. HAProxy evaluates them after the
     gateway's own API keys have been removed from the request."""
     if gateway.mixed:
-        yield words("acl", _STRICT_ACL, f"var({Var.TRUST})", "-m", "str", TrustNeed.ONLY)
+        yield words("acl", _STRICT_ACL, *_NEEDS_TRUSTED)
         # The relay's attempt at a named trusted node ends with the last such node, because the relay makes the next.
         yield words("acl", _STRICT_ACL, f"var({Var.PREFERENCE})", "-m", "beg", f"{Preference.TRUSTED} ")
         yield words("acl", _ACL, f"var({Var.PREFERENCE})", "-m", "beg", Preference.TRUSTED)

@@ -33,7 +33,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.responses import JSON, return_action
-from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.syntax import NO_REUSE, Backend, Words, words
 from nodegate.haproxy.config.relay.handover import (
     CALLS,
     COMPRESSION,
@@ -172,8 +172,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         words("filter", "compression"),
         *COMPRESSION,
         words("timeout", "server", BODY_TIMEOUT),
-        words("http-reuse", "never"),
-        words("option", "http-server-close"),
+        *NO_REUSE,
         _track_leader(),
         # Clients must not be able to forge internal headers.
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),

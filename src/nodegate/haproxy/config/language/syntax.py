@@ -61,6 +61,10 @@ def quote(word: str) -> str:
     return "'" + word.replace("'", r"'\''") + "'"
 
 
+NO_REUSE = (words("http-reuse", "never"), words("option", "http-server-close"))
+"""Gives each request a new connection to its server. If the server died on a reused connection, HAProxy would
+disconnect the client without a response."""
+
 NO_DELAY = words("option", "http-no-delay")
 """The directive that makes a backend forward each piece of a streamed response at once.
 

@@ -16,7 +16,7 @@ from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.frontend.client_address import HAS_PROXY_HEADERS, mark_proxied
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, set_var
-from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
+from nodegate.haproxy.config.language.syntax import NO_DELAY, NO_REUSE, Backend, Words, words
 from nodegate.haproxy.config.relay import finalized, subscriptions
 from nodegate.haproxy.config.relay.handover import relay_backend, unbilled_error_line
 from nodegate.haproxy.contract.decision import Outcome, Part
@@ -91,8 +91,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     }
     without_account = f'var({Var.DECISION}),regsub("[[:print:]]+$","")'
     lines = (
-        words("http-reuse", "never"),
-        words("option", "http-server-close"),
+        *NO_REUSE,
         NO_DELAY,
         words("http-request", "set-timeout", "server", from_guard(Part.TIMEOUT)),
         *(

@@ -23,7 +23,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.responses import return_action
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import NO_REUSE, Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import (
     FALLBACK,
     charge_hit_lines,
@@ -148,7 +148,7 @@ def with_fallback(
     is_direct = cond("srv_name", "-m", "beg", FALLBACK)
     reuse: tuple[Words, ...] = ()
     if reuses and not policy.is_rest:
-        replaced = (words("http-reuse", "never"), words("option", "http-server-close"))
+        replaced = NO_REUSE
         reuse = (words("http-reuse", "always"),)
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),

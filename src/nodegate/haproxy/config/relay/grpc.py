@@ -28,7 +28,15 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, milliseconds, stick_table, words
+from nodegate.haproxy.config.language.syntax import (
+    NO_DELAY,
+    NO_REUSE,
+    Backend,
+    Words,
+    milliseconds,
+    stick_table,
+    words,
+)
 from nodegate.haproxy.config.relay.handover import relay_backend, with_fallback_lines
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.config.retries import history
@@ -264,7 +272,7 @@ def backends(gateway: GatewaySpec) -> Iterator[Backend]:
             *api_keys.stream_lines(),
         )
     if _mixed_pools(gateway):
-        # A large request may leave no room for the decision. It then goes to the trusted nodes only.
+        # A large request may leave no buffer space for the decision. It then goes to the trusted nodes only.
         lines += (
             words("http-request", "strict-mode", "off"),
             words(
@@ -286,8 +294,7 @@ def backends(gateway: GatewaySpec) -> Iterator[Backend]:
         track = words("http-request", f"track-sc{TRACK_METHOD}", f"var({gateway.client_network})")
         yield bypassing(OPTIONAL_BACKEND, reuse, stick_table(48, "10k", "2s", "http_req_rate(1s)"), track)
     if _mixed_pools(gateway):
-        once = (words("http-reuse", "never"), words("option", "http-server-close"))
-        yield bypassing(PREFERRED_BACKEND, *once, words("http-request", "disable-l7-retry"))
+        yield bypassing(PREFERRED_BACKEND, *NO_REUSE, words("http-request", "disable-l7-retry"))
 
 
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:

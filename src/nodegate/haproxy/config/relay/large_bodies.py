@@ -12,7 +12,7 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard
-from nodegate.haproxy.config.language.syntax import Backend, words
+from nodegate.haproxy.config.language.syntax import NO_REUSE, Backend, words
 from nodegate.haproxy.config.relay import finalized, restarts
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.retries import failover, preference
@@ -65,10 +65,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     logged = cond(f"res.hdr({LOGGED})", "-m", "found")
     lines = (
         words("timeout", "server", _SERVER_TIMEOUT),
-        words("http-reuse", "never"),
-        # Close the connection to the relay after each request. If the relay died on a reused connection, HAProxy would
-        # disconnect the client without a response.
-        words("option", "http-server-close"),
+        *NO_REUSE,
         # A request that the relay has sent back through HAProxy is logged there, with its method and node, and not
         # again here.
         words("http-response", "set-log-level", "silent", "if", *logged),

@@ -13,7 +13,7 @@ from dataclasses import replace
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_lane
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
+from nodegate.haproxy.config.language.syntax import NO_REUSE, Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.contract.decision import BATCH_ID, Part
 from nodegate.haproxy.contract.headers import RULE
@@ -124,8 +124,7 @@ def backend(gateway: GatewaySpec) -> Backend:
         name=BACKEND,
         lines=(
             words("timeout", "server", _TIMEOUT),
-            words("http-reuse", "never"),
-            words("option", "http-server-close"),
+            *NO_REUSE,
             *(words("http-error", "status", status, "hdr", RULE, _FAILED) for status in _FAILURES),
             words("server-template", "service", 1, f"unix@{gateway.paths.subscriptions_socket}"),
         ),

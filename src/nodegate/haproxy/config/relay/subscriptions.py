@@ -24,7 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.responses import return_action
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+from nodegate.haproxy.config.language.syntax import NO_REUSE, Backend, Frontend, words
 from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
 from nodegate.haproxy.config.retries.referrals import record_line
@@ -98,10 +98,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         words("timeout", "tunnel", "10m"),
         # Clients do not share connections to the relay: after an upgrade of nodegate, the old and the new relay briefly
         # run together, and a kept connection could lead to the one without the client's subscriptions and filters.
-        words("http-reuse", "never"),
-        # Close the connection to the relay after each request. If the relay died on a reused connection, HAProxy would
-        # disconnect the client without a response.
-        words("option", "http-server-close"),
+        *NO_REUSE,
         *(
             words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"), "if", *called)
             for tracked in (TRACK_SHORT, TRACK_LONG)

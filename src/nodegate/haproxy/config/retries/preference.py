@@ -61,7 +61,7 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
-    """Yield the rules that send a call to the relay if that has room, and otherwise to the trusted nodes. They must
+    """Yield the rules that send a call to the relay unless that is full, and otherwise to the trusted nodes. They must
     follow `credentials.trust_lines`.
 
     - `returned`: the requests come from the relay. Those without a decision, such as a WebSocket's calls and the parts of
@@ -72,7 +72,7 @@ def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     # The exceptions are named ACLs, because HAProxy limits the number of words in a line.
     yield words("acl", _BYPASSES, "req.body_size", "gt", unbuffered.MAX_RELAYED_REST_BYTES)
     if returned:
-        # A call that has bypassed the relay lacks its decision only if it had no room for it, so it cannot loop.
+        # A call that has bypassed the relay lacks its decision only if its buffer was full, so it cannot loop.
         yield words("acl", _BYPASSES, "internal.htx.free", "lt", finalized.MIN_FREE_BYTES)
         for name in (Var.DECIDED, Var.TRIED, Var.PICK):
             yield words("acl", _BYPASSES, f"var({name})", "-m", "found")

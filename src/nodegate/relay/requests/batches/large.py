@@ -14,6 +14,7 @@ from http import HTTPStatus
 from msgspec.structs import replace
 
 from nodegate.haproxy.contract.decision import PENDING_BLOCK, BatchCall
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.model.node_errors import ErrorClass
@@ -24,7 +25,6 @@ from nodegate.relay.requests.messages.bodies import SMALL_RESPONSE_BYTES, HttpRe
 from nodegate.relay.requests.messages.parsed import ParsedRequest
 from nodegate.relay.requests.messages.responses import MISSING_RESPONSE, Responses
 from nodegate.relay.requests.sending.batch_parts import BatchWriter
-from nodegate.relay.requests.sending.executor import NO_BLOCK
 from nodegate.relay.requests.sending.sender import Sender
 from nodegate.relay.requests.sending.validation import Validator
 
@@ -83,7 +83,7 @@ class LargeBatches:
             # behind. A short batch can be sent to a second node too, and the client then gets the higher of the two
             # nonces for each call.
             reads_pending = decision.allowed.newest_block == PENDING_BLOCK
-            needs_parts = reads_pending and response.headers.get(RULE) == NO_BLOCK
+            needs_parts = reads_pending and response.headers.get(RULE) == BLOCK_UNAVAILABLE
             is_served = not is_refused and not needs_parts and _is_complete(response, body)
             if is_served and not _ends_at_size_limit(sender, response):
                 return await sender.relay(response)

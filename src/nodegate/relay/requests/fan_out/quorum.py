@@ -294,8 +294,8 @@ async def _picks(sender: Sender, lanes: Lanes, decision: Decision, members: Memb
 
 
 def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
-    """Restrict a quorum read to nodes that have reached `floor`, the height of the client's floor. If the call asks for
-    an older block, having that block is enough."""
+    """Restrict a quorum read to nodes that have reached the client's `floor`. If the call asks for an older block,
+    having that block is enough."""
     assert decision.allowed is not None
     named = decision.allowed.newest_block
     if at_latest or ANY_BLOCK <= named < REQUIRED_BLOCK:

@@ -9,6 +9,7 @@ from http import HTTPStatus
 from msgspec import Struct
 
 from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts, parse_responder
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, RULE, TRIED
 from nodegate.model.call_stats import CallOutcome, RetryReason
 from nodegate.model.node_errors import Classification, ErrorClass
@@ -28,7 +29,7 @@ itself may be what freezes or crashes the nodes."""
 
 UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
-_POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
+_POOL_WIDE_RULES = frozenset({"queue", "no-node", BLOCK_UNAVAILABLE})
 """The names of HAProxy's refusals that concern the whole pool, such as a full queue. A retry at another node cannot
 help after these."""
 
@@ -58,7 +59,7 @@ NO_ERROR = Classification(outcome=CallOutcome.OK)
 """The classification of a response that the guard does not read."""
 
 _UNSENT_RULES = frozenset({"queue", "no-node"})
-_RULE_FAULTS = {"node-failed": RetryReason.FAILED, "block-unavailable": RetryReason.OLDER}
+_RULE_FAULTS = {"node-failed": RetryReason.FAILED, BLOCK_UNAVAILABLE: RetryReason.OLDER}
 
 
 class Rejection(Struct, frozen=True):

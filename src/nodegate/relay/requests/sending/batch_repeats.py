@@ -21,6 +21,7 @@ from multidict import CIMultiDict
 
 from nodegate.haproxy.contract.attempts import Attempt
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, AllowedCall, Decision
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE
 from nodegate.haproxy.contract.headers import RULE, SOURCE
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES, MAX_PART_CALLS
 from nodegate.haproxy.guard.library import Guard
@@ -308,7 +309,7 @@ def _is_outcome(response: HttpResponse) -> bool:
     A node's JSON response does. An error from HAProxy does not, except "no node has the needed block", which the call
     would also get outside a batch."""
     if rule := response.headers.get(RULE):
-        return rule == "block-unavailable"
+        return rule == BLOCK_UNAVAILABLE
     return response.status not in _NO_RESPONSE_STATUSES and response.body.lstrip().startswith((b"{", b"["))
 
 

@@ -11,12 +11,14 @@ from pathlib import Path
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PICK
+from nodegate.haproxy.contract.limits import MAX_PREFERRED_IN_RELAY
 from nodegate.haproxy.contract.referrals import Flag, RecordQuery
 from nodegate.model.lanes import backend_name
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.requests.messages.bodies import HttpResponse
 from nodegate.relay.requests.sending.own_reads import read_record
+from nodegate.relay.tasks import BackgroundTasks
 
 
 def named_pick(server: str) -> str:
@@ -29,8 +31,10 @@ class Lanes:
     def __init__(self, reads_socket: Path) -> None:
         self._reads = Client(reads_socket)
         self._claims: Counter[tuple[str, str, str]] = Counter()
+        self._counting = BackgroundTasks()
 
-    def close(self) -> None:
+    async def close(self) -> None:
+        await self._counting.close()
         self._reads.close()
 
     async def picks(self, pool: str, decision: Decision, seed: int, *, backups: bool = True) -> list[str]:
@@ -77,7 +81,11 @@ class Lanes:
         finally:
             self._claims -= slot
 
-    async def count(self, pool: str, lines: Sequence[str]) -> None:
+    def count(self, pool: str, lines: Sequence[str]) -> None:
+        if len(self._counting) < MAX_PREFERRED_IN_RELAY:
+            self._counting.start(self._count(pool, lines))
+
+    async def _count(self, pool: str, lines: Sequence[str]) -> None:
         query = RecordQuery(pool=pool, backend=backend_name(pool), decision="", counts="\n".join(lines))
         with suppress(OSError):
             await read_record(self._reads, query)

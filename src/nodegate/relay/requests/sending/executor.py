@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.errors import BLOCK_UNAVAILABLE
 from nodegate.haproxy.contract.headers import CHARGED, DECISION, PICK, RESENT, RULE, TRIED, UNREACHED, WAITED
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard import receipts
@@ -36,9 +37,6 @@ from nodegate.relay.requests.sending.job import (
     waited_in,
 )
 from nodegate.relay.requests.sending.judge import GapJudge
-
-NO_BLOCK = "block-unavailable"
-"""The reason with which HAProxy refuses a call if no node has the block that the call needs."""
 
 
 class _Outcome(NamedTuple):
@@ -223,7 +221,7 @@ def _is_better(last: _Outcome, earlier: _Outcome) -> bool:
     if earlier.gaps is None or earlier.gaps.reason is None:
         return True
     final = None if last.rejection else last.response
-    if final and (not earlier.gaps.node_has_data or final.headers.get(RULE) == NO_BLOCK):
+    if final and (not earlier.gaps.node_has_data or final.headers.get(RULE) == BLOCK_UNAVAILABLE):
         return True
     return (last.gaps or FAILURE).improves_on(earlier.gaps)
 

@@ -29,10 +29,10 @@ T = TypeVar("T")
 OVERDUE_SECONDS = 4.0
 """How long a call waits at a trusted node that is in doubt, before the client's own node gets it too."""
 
-STALL_TIMEOUT = 7.0
+HEDGE_DELAY = 7.0
 """The same for any other trusted node. It is as long as possible for clients that give up after ten seconds."""
 
-READ_STALL_TIMEOUT = 2.0
+READ_HEDGE_DELAY = 2.0
 """The same for a call of the class `read`."""
 
 DOUBT_INTERVAL = 0.5
@@ -57,8 +57,8 @@ class TrustedNodes(Protocol):
         """Count one of a server's slots as taken. HAProxy reports free slots to all calls of a burst, because it has
         seen none of them yet."""
 
-    async def count(self, pool: str, lines: Sequence[str]) -> None:
-        """Count outcomes for the daemon (`RecordQuery.counts`)."""
+    def count(self, pool: str, lines: Sequence[str]) -> None:
+        """Count outcomes for the daemon (`RecordQuery.counts`), without delaying the call."""
 
 
 class Sent(NamedTuple, Generic[T]):
@@ -144,7 +144,7 @@ class PreferredCall(Generic[T]):
             if not await self._is_stalled(first, server):
                 return await first, False
             if not self._is_repeatable:
-                await self._count(self._failure(server, RetryReason.FAILED, _NO_WITNESS))
+                self._count(self._failure(server, RetryReason.FAILED, _NO_WITNESS))
                 return await first, False
             self._failed[server] = RetryReason.FAILED
             tasks.append(second := asyncio.create_task(self._attempt(Preference.OVERDUE)))
@@ -162,14 +162,14 @@ class PreferredCall(Generic[T]):
     async def _is_stalled(self, attempt: asyncio.Task[Sent[T]], server: str) -> bool:
         """Wait for an attempt at a trusted server. Return True if it has not ended in time."""
         assert self._decision.allowed is not None
-        usual = READ_STALL_TIMEOUT if self._decision.call.class_ == "read" else STALL_TIMEOUT
+        usual = READ_HEDGE_DELAY if self._decision.call.class_ == "read" else HEDGE_DELAY
         # At least half of the method's timeout is left for the other node.
         timeout = min(usual, self._decision.allowed.timeout_ms / 2000)
         now = asyncio.get_running_loop().time
         deadline = now() + timeout
         await asyncio.wait([attempt], timeout=min(OVERDUE_SECONDS, timeout))
         if not attempt.done():
-            await self._count(f"{server} preferred-overdue {self._decision.call.class_} {self._slot}")
+            self._count(f"{server} preferred-overdue {self._decision.call.class_} {self._slot}")
         while not attempt.done() and now() < deadline:
             await self._refresh()
             if Flag.IN_DOUBT in self._trusted.get(server, ""):
@@ -187,7 +187,7 @@ class PreferredCall(Generic[T]):
         self._failed.update((each.server, each.reason) for each in verdict.earlier)
         if verdict.fault and not verdict.is_unsent and (failing := verdict.server or server):
             self._failed[failing] = verdict.fault
-        await self._count(*self._outcomes(verdict, is_prompt=now() - started < OVERDUE_SECONDS))
+        self._count(*self._outcomes(verdict, is_prompt=now() - started < OVERDUE_SECONDS))
         return sent
 
     def _outcomes(self, verdict: Verdict, *, is_prompt: bool) -> list[str]:
@@ -212,9 +212,9 @@ class PreferredCall(Generic[T]):
     def _slot(self) -> int:
         return self._seed % CLIENT_SLOTS
 
-    async def _count(self, *lines: str) -> None:
+    def _count(self, *lines: str) -> None:
         if lines:
-            await self._nodes.count(self._pool, lines)
+            self._nodes.count(self._pool, lines)
 
     async def _refresh(self) -> bool:
         """Read the trusted nodes' state again. Return False if it is unknown."""

@@ -71,7 +71,7 @@ class Pool:
     def claim(self, *_: object) -> nullcontext[None]:
         return nullcontext()
 
-    async def count(self, _: str, lines: Sequence[str]) -> None:
+    def count(self, _: str, lines: Sequence[str]) -> None:
         for line in lines:
             server, outcome, _, *rest = line.split()
             failure = (rest[0], rest[2]) if outcome == "preferred-failed" else ()
