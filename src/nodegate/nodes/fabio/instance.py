@@ -143,7 +143,7 @@ OPTION_PATH = "probe_path"
 """The key in a Consul service's meta (`nodegate-probe_path`) that sets the `path` option of the kind `http`. The key
 `nodegate-path` is already taken: it sets the path of the node's URL."""
 
-_GIVEN_BY_TAGS = ("path", "scheme", "tls_verify", "weight")
+GIVEN_BY_TAGS = ("path", "scheme", "tls_verify", "weight")
 """The `nodegate-*` meta keys that are ignored for a Consul service with routing tags, because its tags and its weight
 in Consul set these values."""
 
@@ -183,29 +183,32 @@ def _is_tagged(instance: Instance, settings: FabioSettings) -> bool:
 def read_instance(instance: Instance, settings: FabioSettings) -> Draft:
     """Convert a Consul service instance that has nodegate's meta or routing tags to a preliminary node. Never raises:
     errors in the registration are returned in the result's `faults`."""
+    draft = _draft(instance, settings)
     label = f"service {instance.service!r}, instance {instance.id!r}"
+    return replace(draft, faults=tuple(f"{label}: {fault}" for fault in draft.faults))
+
+
+def _draft(instance: Instance, settings: FabioSettings) -> Draft:
     if not _is_tagged(instance, settings):
         try:
             return Draft(node=_meta_node(instance, settings))
         except ValueError as error:
-            return Draft(faults=(f"{label}: {error}",))
+            return Draft(faults=(str(error),))
     errors: list[str] = []
-    routing = _tags_of(instance, settings, errors, label)
+    routing = _tags_of(instance, settings, errors)
     legacy: LegacyTags | None = None
     if settings.predecessor and has_legacy_tags(instance.tags):
         legacy, tag_errors = parse_legacy_tags(instance.tags)
-        errors += (f"{label}: {fault}" for fault in tag_errors)
+        errors += tag_errors
     if not routing and legacy is None:
         return Draft(faults=tuple(errors))
     health = instance_health(instance, settings)
     if health.unchecked and not settings.unchecked and legacy is None:
-        errors.append(
-            f"{label}: it has no check of its own, so it is not routed; give it one, or set fabio.unchecked"
-        )
+        errors.append("it has no check of its own, so it is not routed; give it one, or set fabio.unchecked")
         return Draft(faults=tuple(errors))
     if settings.strict and health.failing:
         return Draft(faults=tuple(errors))
-    node = _node(instance, routing, legacy, health, errors, label)
+    node = _node(instance, routing, legacy, health, errors)
     if legacy is not None:
         part = legacy.weight
     elif settings.strict:
@@ -213,11 +216,11 @@ def read_instance(instance: Instance, settings: FabioSettings) -> Draft:
     else:
         part = instance.weights_passing
     registers = frozenset(tag.options.registers for tag in routing if tag.options.registers)
-    distinct = _deduplicate(routing, errors, label)
+    distinct = _deduplicate(routing, errors)
     return Draft(node=node, routing=distinct, part=max(0, part), faults=tuple(errors), registers=registers)
 
 
-def _tags_of(instance: Instance, settings: FabioSettings, errors: list[str], label: str) -> list[Tag]:
+def _tags_of(instance: Instance, settings: FabioSettings, errors: list[str]) -> list[Tag]:
     """The instance's usable routing tags, in Fabio's order."""
     found: list[Tag] = []
     if not settings.enabled:
@@ -235,25 +238,24 @@ def _tags_of(instance: Instance, settings: FabioSettings, errors: list[str], lab
             glob_paths=settings.matcher == "glob",
         )
         if isinstance(tag, str):
-            errors.append(f"{label}: tag {text!r}: {tag}")
+            errors.append(f"tag {text!r}: {tag}")
             continue
-        errors += (f"{label}: tag {text!r}: {remark}" for remark in tag.warnings)
-        if tag.options.treatment.auth and tag.options.treatment.auth not in settings.auth:
-            errors.append(
-                f"{label}: tag {text!r}: there is no fabio.auth.{tag.options.treatment.auth}; all requests are refused"
-            )
+        errors += (f"tag {text!r}: {remark}" for remark in tag.warnings)
+        auth = tag.options.treatment.auth
+        if auth and auth not in settings.auth:
+            errors.append(f"tag {text!r}: there is no fabio.auth.{auth}; all requests are refused")
         found.append(replace(tag, target=target_of(tag, instance, others)))
     return sorted(found, key=lambda tag: tag.target.command, reverse=True)
 
 
-def _deduplicate(found: Sequence[Tag], errors: list[str], label: str) -> tuple[Tag, ...]:
+def _deduplicate(found: Sequence[Tag], errors: list[str]) -> tuple[Tag, ...]:
     """Keep the first of the tags with the same route, address and weight, as Fabio's table does."""
     kept: dict[tuple[str, str, str, float], Tag] = {}
     for tag in found:
         known = kept.setdefault((tag.host, tag.path, tag.target.url, tag.options.weight), tag)
         if known is not tag and known.text != tag.text:
             errors.append(
-                f"{label}: tag {(tag.host + tag.path + ' ' + tag.text).strip()!r}: another tag offers the same route, "
+                f"tag {(tag.host + tag.path + ' ' + tag.text).strip()!r}: another tag offers the same route, "
                 f"with {known.text or 'no options'}; that one is used"
             )
     return tuple(kept.values())
@@ -265,10 +267,9 @@ def _node(
     legacy: LegacyTags | None,
     health: InstanceHealth,
     errors: list[str],
-    label: str,
 ) -> Node | None:
     """Build the node for a Consul service instance with routing tags or `haproxy.*` tags. Returns None if its address
-    or ownership is invalid. Messages are appended to `errors`, prefixed with `label`."""
+    or ownership is invalid. Messages are appended to `errors`."""
     proxied = [tag for tag in routing if tag.options.treatment.redirect is None]
     if legacy is None:
         https = any(tag.options.https for tag in proxied)
@@ -277,16 +278,15 @@ def _node(
         https = legacy.https
         verify = legacy.verify
     if len({tag.options.https for tag in proxied}) > 1:
-        errors.append(f"{label}: its tags disagree on proto; HTTPS is used")
+        errors.append("its tags disagree on proto; HTTPS is used")
     errors += (
-        f"{label}: meta {META_PREFIX}{key} has no effect on a service with routing tags"
-        for key in _GIVEN_BY_TAGS
+        f"meta {META_PREFIX}{key} has no effect on a service with routing tags"
+        for key in GIVEN_BY_TAGS
         if META_PREFIX + key in instance.meta
     )
     kind, pool, maxconn, options = _from_meta(instance, legacy)
     if legacy is not None and legacy.maxconn_pow is not None and kind != ORIGINAL_KIND:
-        errors.append(f"{label}: tag haproxy.maxconnpow has no effect: kind {kind} has no proof of work")
-    host = bracketed(instance.address)
+        errors.append(f"tag haproxy.maxconnpow has no effect: kind {kind} has no proof of work")
     hosts = (tag.options.treatment.host for tag in routing)
     name = next((host for host in hosts if host not in {"", UPSTREAM}), "")
     named = https and name and re.fullmatch(r"[0-9.]+|.*:.*", name) is None and is_address(instance.address)
@@ -294,22 +294,21 @@ def _node(
     provider = None
     try:
         ownership = _ownership(instance)
-        labels = checked_labels(_labels(instance, errors, label) | _doubt_labels(instance, kind, pool))
+        labels = checked_labels(_labels(instance, errors) | _doubt_labels(instance, kind, pool))
     except ValueError as error:
         # Skip the node: without valid ownership and labels, a third party's node would be trusted.
-        errors.append(f"{label}: {error}")
+        errors.append(str(error))
         return None
     try:
         provider = pop_provider(own_meta(instance))
     except ValueError as error:
-        errors.append(f"{label}: {error}")
+        errors.append(str(error))
     scheme = "https" if https else "http"
-    if named:
-        host = name
+    host = name if named else bracketed(instance.address)
     try:
         url = checked_url(f"{scheme}://{host}:{instance.port}")
     except ValueError as error:
-        errors.append(f"{label}: it cannot be reached: {error}")
+        errors.append(f"it cannot be reached: {error}")
         return None
     return Node(
         id=as_name(instance.id),
@@ -330,7 +329,7 @@ def _node(
     )
 
 
-def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]:
+def _labels(instance: Instance, errors: list[str]) -> dict[str, str]:
     """Return the node labels in the instance's meta. If any is invalid, append a message to `errors` and return none.
 
     If one of the labels names the node's owner, raise ValueError instead, because the node would lose its mark as a
@@ -342,7 +341,7 @@ def _labels(instance: Instance, errors: list[str], label: str) -> dict[str, str]
     except ValueError as error:
         if OWNER_LABEL in map(str.lower, labels):
             raise
-        errors.append(f"{label}: {error}")
+        errors.append(str(error))
         return {}
 
 
@@ -352,7 +351,7 @@ def _from_meta(
     """Return a node's kind, pool, connection limit and kind-specific options. They come from the instance's
     `nodegate-*` meta, or else from its `legacy` tags or the defaults."""
     meta = own_meta(instance)
-    for key in (*_GIVEN_BY_TAGS, "tier", "ownership", *ProviderSettings.model_fields):
+    for key in (*GIVEN_BY_TAGS, "tier", "ownership", *ProviderSettings.model_fields):
         meta.pop(key, None)
     pop_labels(meta)
     if legacy is None:

@@ -58,11 +58,7 @@ def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
 
 def split_options(words: Sequence[str]) -> dict[str, str]:
     """Split `weight=0.2 strip=/a flag` into names and values. A bare name has an empty value; the last one wins."""
-    options: dict[str, str] = {}
-    for word in words:
-        name, _, value = word.partition("=")
-        options[name] = value
-    return options
+    return dict(word.partition("=")[::2] for word in words)
 
 
 def format_options(options: Mapping[str, str]) -> str:
@@ -123,12 +119,12 @@ def parse(
     path = f"/{rest}"
     parsed, warnings = options.parse_options(split_options(text.split()), strict=strict)
     error = _source_error(host, path, glob_hosts=glob_hosts, glob_paths=glob_paths)
-    if error is None and glob_hosts and not strict and ":" in host and is_glob(host):
-        error = "a host pattern with a port is supported only with fabio.strict"
-    if error is None and parsed is None:
-        error = "; ".join(warnings)
-    if error is not None or parsed is None:
-        return error or ""
+    if error is not None:
+        return error
+    if glob_hosts and not strict and ":" in host and is_glob(host):
+        return "a host pattern with a port is supported only with fabio.strict"
+    if parsed is None:
+        return "; ".join(warnings)
     return Tag(host=host, path=path, text=text, options=parsed, warnings=warnings)
 
 

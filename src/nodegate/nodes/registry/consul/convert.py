@@ -14,7 +14,7 @@ from nodegate.kinds import adapters
 from nodegate.model import Intent, Node, Source
 from nodegate.model.routes import Route, RouteActions
 from nodegate.nodes.catalog import Instance
-from nodegate.nodes.fabio.instance import META_PREFIX, as_name, provider_meta
+from nodegate.nodes.fabio.instance import GIVEN_BY_TAGS, META_PREFIX, as_name, provider_meta
 from nodegate.nodes.records.node import Records
 from nodegate.nodes.registry.consul.nodes import RECORD_META_KEY, assemble
 from nodegate.nodes.registry.consul.services import DIGEST_META_KEY, definition
@@ -124,8 +124,8 @@ def service_definitions(
         for key in (RECORD_META_KEY, DIGEST_META_KEY):
             document["Meta"].pop(key, None)
         if service is not None:
-            for key in _GIVEN_BY_TAGS:
-                document["Meta"].pop(key, None)
+            for key in GIVEN_BY_TAGS:
+                document["Meta"].pop(META_PREFIX + key, None)
             document["Name"] = service[0]
             document["Tags"] = list(service[1])
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
@@ -138,14 +138,6 @@ def service_definitions(
             check["CheckID"] = f"service:{node.id}"
         services.append(_snake_case_keys(document))
     return {"services": services}
-
-
-_GIVEN_BY_TAGS = (
-    f"{META_PREFIX}path",
-    f"{META_PREFIX}scheme",
-    f"{META_PREFIX}tls_verify",
-    f"{META_PREFIX}weight",
-)
 
 
 def _extra_meta(node: Node) -> dict[str, str]:
