@@ -16,7 +16,6 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
-from types import TracebackType
 from typing import Any
 
 from nodegate import __version__
@@ -53,15 +52,13 @@ class DelegatingExchanger(Exchanger):
         self._numbers = count()
         self._waiting: dict[int, asyncio.Future[Reply]] = {}
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         try:
             if self._supervisor is not None:
                 self._supervisor.cancel()
                 await asyncio.gather(self._supervisor, return_exceptions=True)
         finally:
-            await super().__aexit__(kind, error, trace)
+            await super().__aexit__(*exc_info)
 
     def delegates(self, target: Target) -> bool:
         """True if a request to `target` would now be sent by the separate probe process instead of the daemon."""

@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from time import perf_counter
-from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 import aiohttp
@@ -113,9 +112,7 @@ class Exchanger:
         self._websockets = new_session(connector, [_refuse_redirects()])
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
         self._addresses.close()
         if self._websockets is not None:
             await self._websockets.close()
@@ -127,16 +124,14 @@ class Exchanger:
     async def send(self, target: Target, request: Question, deadline: Deadline) -> ExchangeResult:
         """Send one request to one node. Node and network errors are returned as a Failure. Raises Unavailable if
         this machine cannot probe (out of file descriptors or memory)."""
-        if request.websocket:
-            # Give a WebSocket request only part of the remaining time. If a firewall drops its packets, the probe's
-            # other requests must still have time to run.
-            remaining = deadline.at - asyncio.get_running_loop().time()
-            target = target.at(request.websocket)
-            deadline = Deadline.within(Seconds(remaining * WEBSOCKET_TIME_SHARE))
-        result = await self._try_addresses(target, request, deadline)
-        if request.websocket:
-            return replace(result, address=None)
-        return result
+        if not request.websocket:
+            return await self._try_addresses(target, request, deadline)
+        # Give a WebSocket request only part of the remaining time. If a firewall drops its packets, the probe's
+        # other requests must still have time to run.
+        remaining = deadline.at - asyncio.get_running_loop().time()
+        shorter = Deadline.within(Seconds(remaining * WEBSOCKET_TIME_SHARE))
+        result = await self._try_addresses(target.at(request.websocket), request, shorter)
+        return replace(result, address=None)
 
     async def _try_addresses(self, target: Target, request: Question, deadline: Deadline) -> ExchangeResult:
         candidates = await self._candidates(target, deadline)

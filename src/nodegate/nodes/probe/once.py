@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from time import perf_counter
@@ -87,42 +88,30 @@ async def probe_once(
     If the node's path ends in a slash and the server responds there, but not as a node, the path is also tried without
     the slash.
     """
-    if exchanger is None:
-        async with Exchanger(max_bytes=settings.max_bytes) as own:
-            return await probe_once(
-                adapter,
-                node,
-                settings,
-                clock,
-                exchanger=own,
-                target=target,
-                learn=learn,
-                reusable=reusable,
-                grace=grace,
-            )
     target = target or Target.of(node)
     if has_final_slash(node.url):  # remove the slash, because adapters use the path as a prefix
         node = replace(node, url=without_final_slash(node.url))
-    deadline = Deadline.within(settings.timeout, grace=grace)
-    probe = partial(
-        _probe_at,
-        adapter=adapter,
-        node=node,
-        clock=clock,
-        exchanger=exchanger,
-        deadline=deadline,
-        learn=learn,
-        reusable=reusable,
-    )
-    first = await probe(target)
-    if not _asks_with_final_slash(adapter, node, target):
-        return first
-    if (reading := first.reading) is not None:
-        first = replace(first, outcome=replace(reading, final_slash=True))
-    is_limited = isinstance(first.outcome, Failure) and first.outcome.kind is FailureKind.LIMITED
-    if _is_expected(first) or first.latency is None or is_limited:
-        return first
-    second = await probe(replace(target, path=target.path.rstrip("/")))
+    opened = Exchanger(max_bytes=settings.max_bytes) if exchanger is None else nullcontext(exchanger)
+    async with opened as client:
+        probe = partial(
+            _probe_at,
+            adapter=adapter,
+            node=node,
+            clock=clock,
+            exchanger=client,
+            deadline=Deadline.within(settings.timeout, grace=grace),
+            learn=learn,
+            reusable=reusable,
+        )
+        first = await probe(target)
+        if not _asks_with_final_slash(adapter, node, target):
+            return first
+        if (reading := first.reading) is not None:
+            first = replace(first, outcome=replace(reading, final_slash=True))
+        is_limited = isinstance(first.outcome, Failure) and first.outcome.kind is FailureKind.LIMITED
+        if _is_expected(first) or first.latency is None or is_limited:
+            return first
+        second = await probe(replace(target, path=target.path.rstrip("/")))
     is_better = _is_expected(second) or (second.reading is not None and reading is None)
     return replace(second if is_better else first, calls=first.calls + second.calls)
 
@@ -159,12 +148,9 @@ async def _probe_at(
             responses += (TIMED_OUT,) * len(requests)
             continue
         exchanges = await _send_all(exchanger, target, requests, deadline, reusable)
-        calls += sum(
-            request.calls
-            for request, result in zip(requests, exchanges, strict=False)
-            if _is_metered(node.kind, result)
-        )
-        for request, result in zip(requests, exchanges, strict=False):
+        sent = list(zip(requests, exchanges, strict=False))
+        calls += sum(request.calls for request, result in sent if _is_metered(node.kind, result))
+        for request, result in sent:
             address = result.address or address
             if not isinstance(result.outcome, Failure):
                 responses += (_without_key(result.outcome, node),)
@@ -218,13 +204,10 @@ async def converse(
             results = await _send_all(
                 exchanger, target, [replace(each, optional=True) for each in requests], deadline
             )
-            calls += sum(
-                each.calls
-                for each, result in zip(requests, results, strict=True)
-                if _is_metered(node.kind, result)
-            )
             responses = []
-            for result in results:
+            for request, result in zip(requests, results, strict=True):
+                if _is_metered(node.kind, result):
+                    calls += request.calls
                 if isinstance(result.outcome, Answer):
                     responses.append(_without_key(result.outcome, node))
                 else:

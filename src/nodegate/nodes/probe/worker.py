@@ -117,7 +117,7 @@ class Prober:
         self.record_own: Callable[[Node, Observation], None] = lambda node, observation: None
         self.shares_probes = False
         self.idle_pools: Collection[str] = ()
-        self._throttled: frozenset[str] = frozenset()
+        self.throttled: frozenset[str] = frozenset()
         self._idle_providers: frozenset[str] = frozenset()
 
     @property
@@ -216,14 +216,10 @@ class Prober:
     def set_throttled(self, node_ids: Iterable[str]) -> None:
         """Set which nodes are currently throttled by their providers. Their probes are paused. A node that is no longer
         throttled is probed at once."""
-        before = self._throttled
-        self._throttled = frozenset(node_ids)
-        for node_id in before - self._throttled:
+        before = self.throttled
+        self.throttled = frozenset(node_ids)
+        for node_id in before - self.throttled:
             self.probe_soon(node_id)
-
-    @property
-    def throttled(self) -> frozenset[str]:
-        return self._throttled
 
     def add_observation(self, observation: Observation) -> None:
         """Add an observation that was made elsewhere, unless a newer one is known."""
@@ -261,7 +257,7 @@ class Prober:
                 return
             (start,) = starts
             local += not exchanger.delegates(self._subjects[start.node_id].target)
-            if start.node_id in self._throttled or self._is_probed_by_peer(start.node_id, now):
+            if start.node_id in self.throttled or self._is_probed_by_peer(start.node_id, now):
                 self._schedule.done(start.node_id, now, ok=None)
                 continue
             self._lateness.append(start.lateness)
