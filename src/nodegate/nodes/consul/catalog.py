@@ -7,31 +7,27 @@ same object as last time for an unchanged instance, so callers can cache what th
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from nodegate.base.memo import Memo
 from nodegate.errors import Malformed
 from nodegate.nodes.catalog import CatalogKey, Check, Instance
 
-T = TypeVar("T")
-
 
 def parse_service_names(value: Any) -> dict[str, tuple[str, ...]]:
     """`/v1/catalog/services`: all services and the union of their instances' tags."""
-    return _parse(
-        "list of services", lambda: {str(name): tuple(map(str, tags or ())) for name, tags in value.items()}
-    )
+    with _parsing("list of services"):
+        return {str(name): tuple(map(str, tags or ())) for name, tags in value.items()}
 
 
 def parse_checks(value: Any) -> dict[CatalogKey, Check]:
     """`/v1/health/state/any`: all checks."""
-    return _parse(
-        "list of checks",
-        lambda: {(str(one["Node"]), one["CheckID"]): _parse_check(one) for one in _list(value)},
-    )
+    with _parsing("list of checks"):
+        return {(str(one["Node"]), one["CheckID"]): _parse_check(one) for one in _list(value)}
 
 
 def _parse_check(item: Mapping[str, Any]) -> Check:
@@ -51,19 +47,18 @@ def _parse_check(item: Mapping[str, Any]) -> Check:
 
 def parse_service_instances(value: Any) -> tuple[Instance, ...]:
     """`/v1/catalog/service/NAME`: the instances, without checks."""
-    return _parse("service", lambda: tuple(map(_parse_service_entry, _list(value))))
+    with _parsing("service"):
+        return tuple(map(_parse_service_entry, _list(value)))
 
 
 def parse_node_instances(value: Any) -> tuple[Instance, ...]:
     """`/v1/catalog/node/NAME`: all instances on one Consul node, without checks; none for a node that is gone."""
     if value is None:
         return ()
-    return _parse(
-        "node",
-        lambda: tuple(
+    with _parsing("node"):
+        return tuple(
             _parse_instance(value["Node"], service) for service in (value["Services"] or {}).values()
-        ),
-    )
+        )
 
 
 def _parse_service_entry(item: Mapping[str, Any]) -> Instance:
@@ -93,9 +88,10 @@ def _list(value: Any) -> list[Any]:
     return value
 
 
-def _parse(what: str, parse: Callable[[], T]) -> T:
+@contextmanager
+def _parsing(what: str) -> Iterator[None]:
     try:
-        return parse()
+        yield
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Malformed(f"Consul's {what} is malformed: {error!r}") from error
 

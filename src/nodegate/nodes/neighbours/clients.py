@@ -55,10 +55,10 @@ class Node(Api, ABC):
             await self._add(new, alias)
         after = await self._await_list(uris, present=True) if new or moved else before
         if missing := [uri for uri in uris if uri not in after]:
-            others = ""
+            message = f"{self.url} did not add {', '.join(missing)}: {self.why_not_added}"
             if len(missing) < len(new):
-                others = f"; it added the other {len(new) - len(missing)}"
-            raise NotApplied(f"{self.url} did not add {', '.join(missing)}: {self.why_not_added}{others}")
+                message += f"; it added the other {len(new) - len(missing)}"
+            raise NotApplied(message)
         return [
             Addition(uri=uri, listed=after[uri], is_new=uri in new or uri in moved, replaced=moved.get(uri))
             for uri in uris

@@ -127,9 +127,7 @@ def validate_peer_address(text: str) -> str:
 
 def peer_identity(text: str) -> str:
     """Extract the peer identity from an identity or a multi-address. Raises ValueError."""
-    identity = text
-    if "/" in text:
-        identity = text.rpartition("/")[2]
+    identity = text.rpartition("/")[2]
     if not _IDENTITY.fullmatch(identity):
         raise ValueError(f"{text!r} is not a peer: name its identity, or its whole multi-address")
     return identity

@@ -214,11 +214,7 @@ _DEFAULTS: Mapping[str, object] = {
 def format_of(filename: str) -> Format:
     """The format for a file name: `.json`, `.toml`, otherwise plain."""
     suffix = filename.lower().rpartition(".")[2]
-    if suffix == "json":
-        return "json"
-    if suffix == "toml":
-        return "toml"
-    return "plain"
+    return next((each for each in FORMATS if each == suffix), "plain")
 
 
 def format_nodes(nodes: Iterable[Node], format: Format) -> str:

@@ -28,7 +28,6 @@ from nodegate.settings.sections import Settings
 # An update of a node repeats the checks of its kind only if it changes one of these fields. A node with an option that
 # is no longer valid can thus still be drained.
 _KIND_FIELDS = frozenset({"kind", "url", "options"})
-_UNCHANGEABLE = frozenset({"id"})
 
 
 def _checked_ip(text: str) -> str:
@@ -164,13 +163,9 @@ def revise(node: Node, changes: Mapping[str, object]) -> Node:
         if KEY not in str(changes["url"]) and KEY not in str(changes.get("headers", node.headers)):
             before.pop("key", None)
     document = Document(file="node", data={**before, **changes}, lines={})
-    fixed = [
-        document.fault((key,), f"cannot be changed; it is {node.id!r}. Add a new node instead")
-        for key in sorted(_UNCHANGEABLE & changes.keys())
-        if changes[key] != node.id
-    ]
-    if fixed:
-        raise BadDocument(fixed)
+    if changes.get("id", node.id) != node.id:
+        message = f"cannot be changed; it is {node.id!r}. Add a new node instead"
+        raise BadDocument([document.fault(("id",), message)])
     revised = validate(NodeDocument, document).node(source=node.source, version=node.version)
     if node.is_third_party and revised.ownership is None and not revised.is_third_party:
         if node.ownership is not None:
@@ -226,12 +221,10 @@ def _option_named_first(message: str, options: Iterable[str]) -> str:
     declared = [
         name for name in options if name and re.match(rf"{re.escape(name)}(?![A-Za-z0-9_-])", message)
     ]
-    first = re.match(r"[a-z][a-z0-9_]*(?=[: ])", message)
     if declared:
         return max(declared, key=len)
-    if not first:
-        return ""
-    return first.group()
+    first = re.match(r"[a-z][a-z0-9_]*(?=[: ])", message)
+    return first.group() if first else ""
 
 
 RECORD_FORMAT = 1

@@ -22,7 +22,5 @@ def strict_json(text: str | bytes) -> object:
 
     try:
         return json.loads(text, object_pairs_hook=unique, parse_constant=refused)
-    except json.JSONDecodeError:
-        raise
     except RecursionError as error:
         raise ValueError("nested too deeply") from error

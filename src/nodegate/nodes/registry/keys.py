@@ -35,9 +35,11 @@ class KeyedRegistry:
 
     def __init__(self, inner: Recoverable, directory: Path, environ: Mapping[str, str]) -> None:
         self._inner = inner
-        # These two methods involve no API keys, so they are delegated directly.
+        # These four methods involve no API keys, so they are delegated directly.
         self.changed = inner.changed
         self.delete = inner.delete
+        self.confirm = inner.confirm
+        self.restore = inner.restore
         self._directory = directory.absolute()
         self._environ = environ
         self._known: dict[str, Secret] = {}
@@ -61,12 +63,6 @@ class KeyedRegistry:
         local file with that key instead."""
         stored = await self._inner.put_all([self._record(node) for node in nodes])
         return await asyncio.to_thread(lambda: tuple(map(self._with_key, stored)))
-
-    async def confirm(self) -> tuple[str, ...]:
-        return await self._inner.confirm()
-
-    async def restore(self) -> tuple[str, ...]:
-        return await self._inner.restore()
 
     def environ_for_commands(self) -> dict[str, str]:
         """The environment variables for external programs that nodegate runs, without those that hold nodes' API keys

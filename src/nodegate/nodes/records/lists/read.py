@@ -54,6 +54,11 @@ _EXTENSIONS: Mapping[str, Form] = {
 
 _QUOTED = re.compile(r"^([\"'])(.*)\1[,;]?$")
 """A quoted word, as in a list copied from source code."""
+_TOML_SIGN = re.compile(r"^\s*\[(?:\[\s*nodes\s*\]\]|backends[.\]]|server\])", re.MULTILINE)
+_YAML_SIGN = re.compile(
+    r"^(?:(?:nodes|projects|cluster|upstreams|upstream-config|endpoints|server|proxy|include)\s*:|- )",
+    re.MULTILINE,
+)
 
 
 def form_of(text: str, name: str) -> Form:
@@ -62,20 +67,9 @@ def form_of(text: str, name: str) -> Form:
     if known is not None:
         return known
     candidates: tuple[tuple[Form, bool], ...] = (
-        (
-            "toml",
-            re.search(r"^\s*\[(?:\[\s*nodes\s*\]\]|backends[.\]]|server\])", text, re.MULTILINE) is not None,
-        ),
+        ("toml", _TOML_SIGN.search(text) is not None),
         ("json", text.lstrip().startswith(("[", "{"))),
-        (
-            "yaml",
-            re.search(
-                r"^(?:(?:nodes|projects|cluster|upstreams|upstream-config|endpoints|server|proxy|include)\s*:|- )",
-                text,
-                re.MULTILINE,
-            )
-            is not None,
-        ),
+        ("yaml", _YAML_SIGN.search(text) is not None),
         ("servers", has_servers(text)),
         ("csv", has_header(text)),
     )
@@ -209,12 +203,11 @@ def read_list(
     parsed = _read_toml(text, file, defaults) if form == "toml" else READERS[form](text, file)
     if isinstance(parsed, GatewayFile):
         parsed = _read_upstreams(parsed, environ, disk)
-    entries = chosen(() if isinstance(parsed, NodeList) else parsed.entries, blocks, file)
-    found = (
-        parsed
-        if isinstance(parsed, NodeList)
-        else _validated(parsed._replace(entries=entries), file, defaults)
-    )
+    if isinstance(parsed, NodeList):
+        chosen((), blocks, file)  # this format has no blocks, so choosing one is an error
+        found = parsed
+    else:
+        found = _validated(parsed._replace(entries=chosen(parsed.entries, blocks, file)), file, defaults)
     if found.left_out and not found.nodes:
         messages = ("nothing in it can be used as a node", *found.reasons())
         raise BadDocument(Fault(file=file, line=None, key="", message=message) for message in messages)
