@@ -104,12 +104,10 @@ def page_choice(
 ) -> Callable[[], str]:
     """Add a dropdown that applies to the whole page, and return a function that reads its value. The selection is kept
     in the URL's query parameter `name`. The first option is the default."""
-    first, *_ = options
-    requested = ui.context.client.request.query_params.get(name, first)
 
-    def changed() -> object:
-        change = f"set({json.dumps(name)}, {json.dumps(select.value)})"
-        if select.value == first:
+    def changed(value: str | None) -> object:
+        change = f"set({json.dumps(name)}, {json.dumps(value)})"
+        if value is None:
             change = f"delete({json.dumps(name)})"
         ui.run_javascript(
             f"const url = new URL(location.href); url.searchParams.{change}; "
@@ -117,8 +115,19 @@ def page_choice(
         )
         return on_change()
 
+    return dropdown(name, options, label, changed)
+
+
+def dropdown(
+    name: str, options: Mapping[str, str], label: str, on_change: Callable[[str | None], object]
+) -> Callable[[], str]:
+    """Add a dropdown that starts at the URL's query parameter `name`, and return a function that reads its value.
+    `on_change` gets the new value, or None for the default, which is the first option."""
+    first, *_ = options
+    requested = ui.context.client.request.query_params.get(name, first)
     value = requested if requested in options else first
-    select = ui.select(dict(options), value=value, label=label, on_change=changed)
+    select = ui.select(dict(options), value=value, label=label)
+    select.on_value_change(lambda event: on_change(None if event.value == first else event.value))
     select.props("outlined dense options-dense").classes("choice")
     return lambda: str(select.value)
 

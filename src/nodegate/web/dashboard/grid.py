@@ -16,7 +16,7 @@ from nicegui.element import Element
 from nodegate.base.memo import fleet_cache
 from nodegate.base.text.formats import plural
 from nodegate.model import Instant
-from nodegate.web.dashboard.elements import button, enable
+from nodegate.web.dashboard.elements import button, dropdown, enable
 from nodegate.web.dashboard.formats import UTC_ZONE, Zone, number
 from nodegate.web.dashboard.frame import Frame
 
@@ -177,23 +177,14 @@ class Grid:
         self, name: str, options: Mapping[str, str], label: str, on_change: Callable[[], object] | None = None
     ) -> Callable[[], str]:
         """Add a dropdown above the table, defaulting to the first option; returns a getter for the choice."""
-        first, *_ = options
-        requested = self._query.get(name, first)
 
-        def changed() -> None:
-            self._set_url_param(name, "" if select.value == first else str(select.value))
+        def changed(value: str | None) -> None:
+            self._set_url_param(name, value or "")
             self._page = 0
             (on_change or self.refresh)()
 
         with self.tools:
-            select = ui.select(
-                dict(options),
-                value=requested if requested in options else first,
-                label=label,
-                on_change=changed,
-            )
-            select.props("outlined dense options-dense").classes("choice")
-        return lambda: str(select.value)
+            return dropdown(name, options, label, changed)
 
     def period(self, on_change: Callable[[], object]) -> Callable[[], tuple[Instant | None, Instant | None]]:
         """Add From and To inputs above the table; returns a getter for the range, with None for an empty input. The URL
@@ -246,9 +237,9 @@ class Grid:
         for column in self._columns.values():
             fields |= column.cells(row, self._zone)
         act = self._act(row) if self._act is not None else None
-        if act is None:
-            return fields
-        return fields | {"act": act.text, "act_label": act.label}
+        if act is not None:
+            fields |= {"act": act.text, "act_label": act.label}
+        return fields
 
     def _first(self, rows: list[Any], count: int) -> list[Any]:
         """The first `count` rows in the chosen order. This avoids sorting up to 10,000 rows at each update."""
