@@ -14,10 +14,8 @@ from pydantic import Field
 from nodegate.base.net.addresses import is_address, table_key_of
 from nodegate.model import Instant, Seconds
 from nodegate.model.access_line import AccessLine
+from nodegate.model.clients import KEY_CLIENT_PREFIX
 from nodegate.views.models import View
-
-KEY_PREFIX = "key:"
-"""The prefix that marks a client as an API key, as in `key:NAME`. All other clients are identified by IP address."""
 
 
 class RequestRow(View):
@@ -68,7 +66,7 @@ def account_of(line: AccessLine) -> str:
     """Return the client against whose rate limits a request counts: `key:NAME` for an API key, otherwise the normalised
     IP address."""
     if line.key is not None:
-        return f"{KEY_PREFIX}{line.key}"
+        return f"{KEY_CLIENT_PREFIX}{line.key}"
     return normalise_client(line.client)
 
 
@@ -95,8 +93,8 @@ def request_filter(subject: str) -> tuple[str, Callable[[AccessLine], bool]]:
     Returns a substring that every matching line contains, so that most lines need not be parsed, and a predicate that
     decides for each parsed line.
     """
-    if subject.startswith(KEY_PREFIX):
-        return json.dumps(subject.removeprefix(KEY_PREFIX)), lambda line: account_of(line) == subject
+    if subject.startswith(KEY_CLIENT_PREFIX):
+        return json.dumps(subject.removeprefix(KEY_CLIENT_PREFIX)), lambda line: account_of(line) == subject
     account = normalise_client(subject)
     if account != subject or is_address(subject):
         start = subject.partition(":")[0].lower()

@@ -146,16 +146,13 @@ async def wait_until_applied(context: GatewayContext, node: Node, *, within: flo
 
 def require_node(nodes: Sequence[Node], node_id: str) -> Node:
     """The node with that id. Raises NotFound."""
-    node = next((node for node in nodes if node.id == node_id), None)
-    if node is None:
-        if primary := next(
-            (each for each in nodes if LABEL in each.labels and companion_name(each.id) == node_id), None
-        ):
-            raise NotFound(
-                f"{node_id!r} has no record: it is the gRPC of {primary.id!r}, and follows that node"
-            )
-        raise NotFound(f"there is no node {node_id!r}")
-    return node
+    for node in nodes:
+        if node.id == node_id:
+            return node
+    for node in nodes:
+        if LABEL in node.labels and companion_name(node.id) == node_id:
+            raise NotFound(f"{node_id!r} has no record: it is the gRPC of {node.id!r}, and follows that node")
+    raise NotFound(f"there is no node {node_id!r}")
 
 
 def _must_not_remove_declared(node: Node) -> None:

@@ -64,24 +64,20 @@ class AdminMiddleware:
         mount = None
         if scope["path"].startswith("/"):
             mount = self._mounts.get(scope["path"].split("/", 2)[1])
-        if scope["type"] != "http":
-            known = self._is_own_host(Headers(scope=scope).get("host", ""))
-            if mount is not None and known:
-                await mount(scope, receive, send)
-            else:
-                await _refuse_websocket(scope, receive, send)
-            return
-
         headers = Headers(scope=scope)
-        send = with_headers(send, SECURITY_HEADERS)
+        if scope["type"] == "http":
+            send = with_headers(send, SECURITY_HEADERS)
         if mount is not None and self._is_own_host(headers.get("host", "")):
             await mount(scope, receive, send)
+            return
+        if scope["type"] != "http":
+            # Refuse a WebSocket: closing before the accept results in a 403.
+            await send({"type": "websocket.close", "code": 1008})
             return
         refusal = self._refusal(scope, headers)
         if refusal is None and _sends_body(headers):
             limit = MAX_BODY_BYTES_BY_PATH.get(scope["path"], MAX_BODY_BYTES)
             buffered = await buffer_body(receive, limit)
-            refusal = None
             if buffered is None:
                 refusal = body_too_large(limit)
             receive = buffered or receive
@@ -145,11 +141,6 @@ def with_headers(send: Send, defaults: Mapping[str, str], fixed: Mapping[str, st
         await send(message)
 
     return sending
-
-
-async def _refuse_websocket(scope: Scope, receive: Receive, send: Send) -> None:
-    """Refuse a WebSocket: closing before the accept results in a 403."""
-    await send({"type": "websocket.close", "code": 1008})
 
 
 def _host_of(host_port: str) -> str:

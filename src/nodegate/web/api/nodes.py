@@ -297,10 +297,5 @@ async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -
 
     await intents.wait_for_inventory(context, is_settled, within=wait if nodes or was_recovered else 0)
     inventory = context.snapshot().inventory
-    loss = None
-    if inventory is not None:
-        loss = inventory.loss
-    left: tuple[str, ...] = ()
-    if loss is not None:
-        left = tuple(node for node in loss.nodes if node not in done)
-    return LossSettled(nodes=nodes, left=left)
+    lost = inventory.loss.nodes if inventory and inventory.loss else ()
+    return LossSettled(nodes=nodes, left=tuple(node for node in lost if node not in done))

@@ -82,24 +82,21 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
         effect = ui.label("").classes("effect").props('role="status"')
         apply = dialog_buttons(dialog, "Apply")
 
+        def entered() -> dict[str, object]:
+            return _changes(row, intent.value, weight.value, tier.value, ownership.value)
+
         def show_effect() -> None:
-            changes = _changes(row, intent.value, weight.value, tier.value, ownership.value)
+            changes = entered()
             error = _out_of_range("weight", weight.value, WEIGHTS) or _out_of_range("tier", tier.value, TIERS)
             effect.set_text(error or _effect(frame, row, changes))
             enable(apply, bool(changes) and not error)
 
-        intent.on_value_change(show_effect)
-        weight.on_value_change(show_effect)
-        tier.on_value_change(show_effect)
-        ownership.on_value_change(show_effect)
+        for field in (intent, weight, tier, ownership):
+            field.on_value_change(show_effect)
         show_effect()
         ui.timer(UPDATE_INTERVAL, show_effect)  # others may change other nodes while the dialog is open
     if await dialog:
-        await frame.run(
-            actions.change_node,
-            row["id"],
-            _changes(row, intent.value, weight.value, tier.value, ownership.value),
-        )
+        await frame.run(actions.change_node, row["id"], entered())
 
 
 async def ask_ban(frame: Frame) -> None:

@@ -153,12 +153,10 @@ class Zone:
             return None
 
     def _format(self, at: Instant | str | None, form: str) -> str:
+        if at is None:
+            return "-"
         try:
-            moment = (
-                datetime.fromisoformat(at) if isinstance(at, str) else datetime.fromtimestamp(at or 0, UTC)
-            )
-            if at is None:
-                return "-"
+            moment = datetime.fromisoformat(at) if isinstance(at, str) else datetime.fromtimestamp(at, UTC)
             return moment.astimezone(self.info).strftime(form)
         except (ValueError, OverflowError, OSError):
             return "-"

@@ -147,23 +147,21 @@ class Hub:
         before = self._data
         snapshot = context.snapshot()
         self._number += 1
+        number = self._number
+        status = context.status()
         fresh: dict[str, Any] = {
             "at": context.clock.now(),
-            "status": context.status(),
+            "snapshot": snapshot,
+            "status": status,
             "faults": context.condition().found,
             "events": self.merged(context.history.events()),
-            "number": self._number,
+            "number": number,
         }
-        rows: Mapping[str, dict[str, Any]]
         if before is None or before.snapshot is not snapshot:
-            rows = with_traffic(node_rows(snapshot), context.history.traffic.recent(snapshot))
+            fresh["rows"] = with_traffic(node_rows(snapshot), context.history.traffic.recent(snapshot))
         else:
-            rows = before.rows
-        fresh |= {
-            "snapshot": snapshot,
-            "rows": rows,
-            "pools": urgent_pools(fresh["status"].pools, rows.values()),
-        }
+            fresh["rows"] = before.rows
+        fresh["pools"] = urgent_pools(status.pools, fresh["rows"].values())
         infrequent: dict[str, Any] = {}
         if before is None or whole or self._number % UPDATES_PER_TABLE_READ == 0:
             infrequent = await self._read_clients(top_clients)
@@ -178,7 +176,6 @@ class Hub:
         # Refreshes can overlap. Do not overwrite data from one that started later, because it may show an operator's
         # recent action.
         latest = self._data
-        number = fresh["number"]
         if latest is None:
             latest = before
         elif latest.number > number:

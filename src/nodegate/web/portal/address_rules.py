@@ -91,11 +91,9 @@ def forbidden(address: str, allowed: Sequence[str] = ()) -> str | None:
     for description, network in _NETWORKS:
         if ip.version == network.version and ip in network:
             return f"{address} is {description}, and cannot be reached over the internet"
-    if isinstance(ip, IPv6Address) and ip not in _GLOBAL_V6:
+    if not ip.is_global or (isinstance(ip, IPv6Address) and ip not in _GLOBAL_V6):
         return f"{address} is not a public address"
-    if ip.is_global:
-        return None
-    return f"{address} is not a public address"
+    return None
 
 
 def _with_port(typed: str, kind: str) -> str:

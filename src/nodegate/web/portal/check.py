@@ -178,12 +178,10 @@ class NodeChecker:
         found: tuple[str, ...] = ()
         if is_address(host):
             found = (str(ip_address(host)),)
-        if not found:
-            try:
+        else:
+            with suppress(OSError, UnicodeError):  # includes TimeoutError
                 async with asyncio.timeout(LOOKUP_TIMEOUT):
                     found = await self.look_up(host)
-            except (OSError, UnicodeError):  # includes TimeoutError
-                found = ()
         if not found:
             return advice_on(Failure(kind=FailureKind.NAME, text=f"the name {host} does not resolve"))[0]
         for address in found:

@@ -152,13 +152,11 @@ def conflicting(
     has `per_address` nodes already. Return None if there is none."""
     excluded = {each.id for each in (registration, *ignored)}
     others = [other for other in listed(db, OPEN) if other.id not in excluded]
-    same = next((other for other in others if other.url == registration.url), None)
+    for other in others:
+        if other.url == registration.url:
+            return other
     near = [other for other in others if other.counted_as == registration.counted_as]
-    if same:
-        return same
-    if len(near) >= per_address:
-        return near[0]
-    return None
+    return near[0] if len(near) >= per_address else None
 
 
 def add_mail(db: DB, mail: Mail) -> None:

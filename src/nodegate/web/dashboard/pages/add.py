@@ -193,11 +193,9 @@ async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str)
 
 
 def _facts(reading: Reading) -> str:
-    parts = []
+    text = ""
     if reading.height is not None:
-        parts.append(f"height {reading.height:,}")
+        text += f", height {reading.height:,}"
     if reading.peers is not None:
-        parts.append(f"{reading.peers:,} neighbours")
-    if not parts:
-        return ""
-    return f", {', '.join(parts)}"
+        text += f", {reading.peers:,} neighbours"
+    return text

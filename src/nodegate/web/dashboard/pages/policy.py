@@ -217,15 +217,13 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
         }
         for name, method in methods.items()
     }
-    others = False
-    for count in counts:
-        if count.kind == policy.kind:
-            others = others or count.method not in policy.methods
-            row = rows.get(count.method, rows[OTHERS])
-            row["asked"] += count.requests
-            row["cached"] += count.cached
-            row["failures"] += count.failures
-    if not others:
+    own = [count for count in counts if count.kind == policy.kind]
+    for count in own:
+        row = rows.get(count.method, rows[OTHERS])
+        row["asked"] += count.requests
+        row["cached"] += count.cached
+        row["failures"] += count.failures
+    if all(count.method in policy.methods for count in own):
         del rows[OTHERS]
     return list(rows.values())
 
@@ -310,7 +308,7 @@ class PolicyChange:
             self._text.props("outlined dense autogrow spellcheck=false").classes("document")
             self._result = ui.element("div").props('role="status" aria-live="polite"')
             with ui.element("div").classes("row-of").style("margin-top: .8rem"):
-                self._preview = button("Preview", self.preview)
+                button("Preview", self.preview)
                 self._apply = button("Apply", self._applied, main=True)
                 button("Discard changes", self.reset)
         enable(self._apply, False)

@@ -86,11 +86,10 @@ async def build(frame: Frame) -> None:
 def _mails(mails: MailsView) -> str:
     sentences = list(mails.given_up)
     if mails.error:
-        waits = ""
+        text = f"e-mail cannot be sent: {mails.error}"
         if mails.waiting:
-            waits = f"; {mails.waiting} queued"
-        old = ""
+            text += f"; {mails.waiting} queued"
         if mails.oldest_seconds is not None:
-            old = f", the oldest for {span(mails.oldest_seconds)}"
-        sentences.insert(0, f"e-mail cannot be sent: {mails.error}{waits}{old}")
+            text += f", the oldest for {span(mails.oldest_seconds)}"
+        sentences.insert(0, text)
     return " · ".join(sentences)

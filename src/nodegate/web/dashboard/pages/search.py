@@ -10,10 +10,11 @@ from nicegui import ui
 from nodegate.errors import NodegateError
 from nodegate.haproxy.runtime.tables import Tables, client_id
 from nodegate.model.access import Right
+from nodegate.model.clients import KEY_CLIENT_PREFIX
 from nodegate.policy.difference import is_open
 from nodegate.views.nodes import node_detail
 from nodegate.views.policy import ClientRow
-from nodegate.views.requests import KEY_PREFIX, normalise_client
+from nodegate.views.requests import normalise_client
 from nodegate.views.why import Explanation
 from nodegate.web.api.clients import MAX_TOP, Open, Recent, clients_document
 from nodegate.web.api.keys import keys_of
@@ -124,13 +125,11 @@ def _nodes(frame: Frame, data: LiveData, query: str) -> bool | None:
     """Show matching nodes. Returns True for an exact name or address, False for partial matches, None for none."""
     exact = node_detail(data.snapshot, query)
     text = query.casefold()
-    found = (
-        [data.rows[exact.id]]
-        if exact is not None
-        else [
-            row for row in data.rows.values() if text in f"{row['id']} {row['url']} {row['alias']}".casefold()
-        ]
-    )
+    if exact is not None:
+        found = [data.rows[exact.id]]
+    else:
+        rows = data.rows.values()
+        found = [row for row in rows if text in f"{row['id']} {row['url']} {row['alias']}".casefold()]
     if not found:
         return None
     with card("Nodes"), ui.element("ul").classes("found"):
@@ -152,7 +151,7 @@ async def _keys(frame: Frame, query: str) -> bool | None:
         rows = await (await keys_of(frame.context)).rows()
     except NodegateError:
         return None
-    name = query.removeprefix(KEY_PREFIX)
+    name = query.removeprefix(KEY_CLIENT_PREFIX)
     with_notes = frame.role.may(Right.OWNERS)  # a note may identify a customer
     text = name.casefold()
     found = [
