@@ -16,7 +16,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from nodegate.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status, by_pool
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.lanes import pool_and_lane
 from nodegate.monitoring.node_traffic import NodeTraffic
@@ -238,18 +238,16 @@ class History(Charts):
     def _add_pools(
         self, snapshot: Snapshot, traffic: Mapping[tuple[str, str], ServerTraffic], now: Instant
     ) -> None:
-        nodes: defaultdict[str, list[Node]] = defaultdict(list)
-        for node in snapshot.nodes:
-            nodes[node.pool].append(node)
+        nodes = by_pool(snapshot.nodes)
         by_backend: defaultdict[str, list[ServerTraffic]] = defaultdict(list)
         for (backend, _), item in traffic.items():
             by_backend[backend].append(item)
-        by_pool: defaultdict[str, list[ServerTraffic]] = defaultdict(list)
+        of_pool: defaultdict[str, list[ServerTraffic]] = defaultdict(list)
         for backend, items in by_backend.items():
-            by_pool[pool_and_lane(backend)[0]] += items
+            of_pool[pool_and_lane(backend)[0]] += items
         self.pools = {pool: self.pools.get(pool) or Charts() for pool in sorted(nodes)[:MAX_POOLS]}
         for pool, charts in self.pools.items():
-            charts.add_state(snapshot, nodes[pool], by_pool[pool], now)
+            charts.add_state(snapshot, nodes[pool], of_pool[pool], now)
             charts.add_rescues(snapshot.rescues.by_pool.get(pool, {}), snapshot.at)
 
     def _sample_nodes(self, snapshot: Snapshot, ids: list[str], now: Instant) -> None:

@@ -175,10 +175,12 @@ class Alerting:
             if pace is not None and pace.is_idle and not self._occurred:
                 await self._until_event(IDLE_INTERVAL - EVALUATION_INTERVAL)
 
-    async def _until_event(self, seconds: float) -> None:
+    async def _until_event(self, seconds: float) -> bool:
+        """Wait up to `seconds` for an event; return whether there is one."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._wake.wait()
+                return await self._wake.wait()
+        return False
 
     async def _resume(self) -> None:
         """Load the states, alerts and queued notifications that were stored before the restart. If an alert has already
@@ -200,10 +202,7 @@ class Alerting:
         loop = asyncio.get_running_loop()
         until = loop.time() + duration
         while (left := until - loop.time()) > 0:
-            try:
-                async with asyncio.timeout(left):
-                    await self._wake.wait()
-            except TimeoutError:
+            if not await self._until_event(left):
                 return
             self._wake.clear()
             await self._save_events()

@@ -305,13 +305,10 @@ def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
     limit, which is `still_after` or else is derived from the block time."""
     if view.height_at is None or view.stood_at is None:
         return None
-    limit = MAX_STALL_SECONDS
-    if still_after is not None:
-        limit = still_after
-    elif view.step is not None:
-        limit = min(MAX_STALL_SECONDS, max(MIN_STALL_SECONDS, STALL_BLOCK_TIMES * view.step))
-    if still_after is None:
-        limit = max(limit, view.criteria.min_stall)
+    limit = still_after
+    if limit is None:
+        by_block_time = MAX_STALL_SECONDS if view.step is None else STALL_BLOCK_TIMES * view.step
+        limit = max(min(by_block_time, MAX_STALL_SECONDS), MIN_STALL_SECONDS, view.criteria.min_stall)
     stalled_for = view.stood_at - view.height_at
     if stalled_for > limit:
         return stalled_for

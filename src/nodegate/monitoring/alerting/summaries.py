@@ -125,10 +125,8 @@ def _effects(pool: str, state: PoolState, *, alone: bool) -> list[str]:
     """The impact on a pool and its clients; a gateway's only pool is not named."""
     found = []
     if state.serving is not None:
-        if alone:
-            found.append(f"{state.serving} of {state.nodes} serve")
-        else:
-            found.append(f"{state.serving} of {state.nodes} in {pool} serve")
+        where = "" if alone else f" in {pool}"
+        found.append(f"{state.serving} of {state.nodes}{where} serve")
     if state.standby:
         found.append(f"{state.standby} on standby")
     # Omit the impact on clients if the pool has no serving node and has had no requests yet. "Clients unharmed" would

@@ -8,12 +8,11 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, TextIO
 
-from nodegate.base.text.formats import readable
-from nodegate.model import Change, ChangeKind, NodeHealth, Plan, Snapshot, Status, Withheld
+from nodegate.base.text.formats import iso, readable
+from nodegate.model import Change, ChangeKind, Instant, NodeHealth, Plan, Snapshot, Status, Withheld
 from nodegate.model.lanes import pool_and_lane
 from nodegate.views.models import PoolRow
 from nodegate.views.nodes import describe_change
@@ -60,10 +59,7 @@ def configure_logging(
 ) -> None:
     """Send nodegate's log and libraries' warnings to `stream` (None: stderr), replacing any previous handler."""
     handler = logging.StreamHandler(stream or sys.stderr)
-    if as_json:
-        handler.setFormatter(JsonLines())
-    else:
-        handler.setFormatter(TextLines())
+    handler.setFormatter(JsonLines() if as_json else TextLines())
     handler.set_name(ROOT)
     root = logging.getLogger()
     for old in [old for old in root.handlers if old.get_name() == ROOT]:
@@ -109,8 +105,7 @@ class JsonLines(logging.Formatter):
 
 
 def _timestamp(record: logging.LogRecord) -> str:
-    moment = datetime.fromtimestamp(record.created, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return iso(Instant(record.created)) or ""
 
 
 def _source(record: logging.LogRecord) -> str:
@@ -172,10 +167,9 @@ def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
 
 
 def _log_statuses(changed: list[tuple[str, Status, NodeHealth]], after: Snapshot) -> None:
-    if changed:
-        sizes = Counter(node.pool for node in after.nodes)
-    else:
-        sizes = Counter()
+    if not changed:
+        return
+    sizes = Counter(node.pool for node in after.nodes)
     failures: Counter[str] = Counter()
     for pool, was, health in changed:
         is_up = health.status is Status.UP
@@ -244,17 +238,10 @@ def _log_withheld(before: Snapshot, after: Snapshot) -> None:
         if items.keys() == known.get(group, {}).keys():
             continue
         text, first = next(iter(items.items()))
-        more = ""
         if len(items) > 1:
-            more = f" and {len(items) - 1:,} more changes"
+            text += f" and {len(items) - 1:,} more changes"
         record(
-            log,
-            logging.WARNING,
-            LogEvent.WITHHELD,
-            f"{text}{more}",
-            count=len(items),
-            rule=first.rule,
-            why=first.why,
+            log, logging.WARNING, LogEvent.WITHHELD, text, count=len(items), rule=first.rule, why=first.why
         )
 
 

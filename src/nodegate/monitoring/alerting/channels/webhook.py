@@ -91,9 +91,9 @@ class WebhookChannel(Channel):
                 )
                 if not 200 <= response.status < 300:
                     text = f"{host} responded with status {response.status}"
-                    delay = retry_after(response.headers.get("Retry-After", ""), time.time())
                     if output:
-                        raise TryLater(f"{text}: {output}", retry_after=delay)
+                        text += f": {output}"
+                    delay = retry_after(response.headers.get("Retry-After", ""), time.time())
                     raise TryLater(text, retry_after=delay)
         except aiohttp.ClientHttpProxyError as error:
             raise Unavailable(
