@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,6 +35,9 @@ timeout = 5.0
 """The shipped settings, apart from the probes' timing: changes are noticed sooner, and a busy machine fails no probe. Text that is
 appended belongs to the pool."""
 
+STEADY = QUICK.replace("0.25", "1.0")
+"""For long tests in which no node fails. Probes are most of what a waiting gateway costs."""
+
 ROUND_ROBIN = QUICK + "affinity = false\n"
 """For tests in which one client must reach every node."""
 
@@ -50,6 +54,11 @@ ONE_REQUEST: dict[str, Any] = {
 
 POLL_INTERVAL = 0.15
 """Seconds between calls of the admin API during a wait. Each takes milliseconds of CPU on both sides."""
+
+API_PACE = 0.1
+COMMAND_PACE = 0.5
+"""Least seconds between equal reads of the admin API, and between equal commands, once a test repeats them in a loop."""
+UNPACED_REPEATS = 4
 
 NODEGATE = (sys.executable, "-m", "nodegate")
 
@@ -112,6 +121,31 @@ def declared(nodes: Iterable[Declared], pool: str = "main") -> str:
     )
 
 
+class _Pace:
+    """Slows down a loop that repeats one call. At the default pace of `until`, it would take a large part of a core."""
+
+    def __init__(self, interval: float) -> None:
+        self._interval = interval
+        self._due: dict[object, float] = {}
+
+    async def wait(self, call: object) -> None:
+        now = time.monotonic()
+        due = max(self._due.get(call, 0.0), now - UNPACED_REPEATS * self._interval)
+        self._due[call] = due + self._interval
+        if due > now:
+            await asyncio.sleep(due - now)
+
+
+def processes_with(text: str) -> list[psutil.Process]:
+    """The living processes with this text in their command line. `psutil.process_iter` takes several times as long."""
+    found = []
+    for pid in psutil.pids():
+        with suppress(OSError, psutil.NoSuchProcess), open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+            if os.fsencode(text) in file.read() and is_running(pid):
+                found.append(psutil.Process(pid))
+    return found
+
+
 class Gateway:
     """One gateway. Use it as an async context manager: whatever happens, nothing of it is left afterwards.
 
@@ -156,6 +190,8 @@ class Gateway:
         self._log = self.home / "log"
         self._start = start
         self._trusted = trusted
+        self._api_pace = _Pace(API_PACE)
+        self._command_pace = _Pace(COMMAND_PACE)
 
     async def __aenter__(self) -> Self:
         try:
@@ -263,18 +299,14 @@ class Gateway:
 
     async def cli(self, *arguments: str, stdin: str = "") -> Said:
         """A command for this gateway."""
+        await self._command_pace.wait(arguments)
         return await run(*arguments, "--state", str(self.state), stdin=stdin)
 
     # HAProxy
 
     def haproxies(self) -> list[psutil.Process]:
         """Master and workers of this gateway's HAProxy, masters first."""
-        mine = str(self.state / "haproxy" / "haproxy.cfg")
-        found = []
-        for process in psutil.process_iter():
-            with suppress(psutil.NoSuchProcess, psutil.AccessDenied):
-                if mine in process.cmdline() and is_running(process.pid):
-                    found.append(process)
+        found = processes_with(f"\0{self.state / 'haproxy' / 'haproxy.cfg'}\0")
         pids = {process.pid for process in found}
         return sorted(found, key=lambda process: _parent(process) in pids)
 
@@ -292,9 +324,15 @@ class Gateway:
 
     # The admin API
 
+    @property
+    def token(self) -> str:
+        return (self.state / "token").read_text().strip()
+
     async def api(self, method: str, path: str, document: object = None, *, expect: int | None = None) -> Any:
         """One call with the token of the state directory; the document it answers with."""
-        headers = {"Authorization": f"Bearer {(self.state / 'token').read_text().strip()}"}
+        if method == "GET":
+            await self._api_pace.wait(path)
+        headers = {"Authorization": f"Bearer {self.token}"}
         async with (
             aiohttp.ClientSession(headers=headers) as session,
             session.request(method, f"http://{self.admin}{path}", json=document) as response,
@@ -305,7 +343,8 @@ class Gateway:
             return json.loads(body) if body else None
 
     async def metrics(self) -> str:
-        headers = {"Authorization": f"Bearer {(self.state / 'token').read_text().strip()}"}
+        await self._api_pace.wait("/metrics")
+        headers = {"Authorization": f"Bearer {self.token}"}
         async with aiohttp.request("GET", f"http://{self.admin}/metrics", headers=headers) as response:
             return await response.text()
 
@@ -426,6 +465,11 @@ class Gateway:
         """A modest stream of requests, from enough clients to reach every node and to stay within the shipped limits."""
         chosen: dict[str, Any] = {"url": self.url, "connections": 30, "rate": 75.0, "expect": b'"appName"'}
         return Load(LoadOptions(**(chosen | options)))
+
+
+async def poll(condition: Callable[[], Any], what: str = "", within: float = TEST_TIMEOUT) -> Any:
+    """`until`, for a condition that sends requests to a gateway."""
+    return await until(condition, what=what, within=within, every=POLL_INTERVAL)
 
 
 async def flowing(load: Load, count: int = 40) -> None:
