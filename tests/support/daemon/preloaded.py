@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from nodegate import cli
 from nodegate.base.files import kept
+from nodegate.base.kind_files import KindFiles, active_kind_files
 from nodegate.base.process import programs
 from nodegate.daemon.relay_control import process as relay_process
 from nodegate.haproxy.config.firewall.policies import GuardedPools
@@ -22,7 +23,8 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.runtime.store import PROGRAMS
 from nodegate.kinds import adapters
-from nodegate.kinds.policies import load_policy
+from nodegate.kinds.policies import idempotent_methods, load_policy
+from nodegate.kinds.probe_errors import classify
 from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.pools import compile_policy
 from nodegate.settings.sections import Settings
@@ -81,6 +83,15 @@ def exit_without_teardown(code: int) -> NoReturn:
     os._exit(code)
 
 
+def share_shipped_kinds() -> KindFiles:
+    """Let all processes without kind files use what this one derives from the shipped kinds, for as long as the result exists."""
+    KindFiles.__hash__ = lambda files: len(files.documents)
+    KindFiles.__eq__ = lambda files, other: (
+        files is other or (isinstance(other, KindFiles) and not files.documents and not other.documents)
+    )
+    return active_kind_files()
+
+
 def warm_caches() -> None:
     """Do once what each command or gateway would do at its start."""
     for command in cli.COMMANDS:
@@ -88,6 +99,8 @@ def warm_caches() -> None:
     for kind in ("beacon", "evm", "iri", "rebased"):
         loaded = load_policy(kind)
         require_valid(loaded)
+        idempotent_methods(kind)
+        classify(kind, 200, b"{}")
         guarded = GuardedPools(names={"main": kind}, policies={kind: compile_policy(loaded.policy)})
         build_static_config(
             Settings(), ["main"], {"main": adapters()[kind].traffic}, Paths(directory=Path()), guarded
@@ -104,6 +117,7 @@ if __name__ == "__main__":
         import_module(module)
     install_caches()
     cached_programs().__enter__()
+    shipped_kinds = share_shipped_kinds()
     warm_caches()
     fork_relays(sys.argv[1])
     serve("nodegate")
