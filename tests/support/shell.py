@@ -17,6 +17,7 @@ from typing import Any
 import aiohttp
 
 from support import TEST_TIMEOUT, until
+from support.daemon.starting import forked_nodegate
 from support.gateway import Gateway, Said, run
 from support.hosts import hostlab
 
@@ -98,7 +99,7 @@ class Operator(Shell):
         command = command.replace(GATEWAY_URL, self.gateway.url)
         environ = {
             "NODEGATE_STATE": str(self.gateway.state),
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PATH": f"{forked_nodegate().parent}:{Path(sys.executable).parent}:{os.environ['PATH']}",
             "no_proxy": "*",
             **self.environ,
         }

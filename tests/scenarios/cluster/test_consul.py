@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 
 from support import free_port, until
 from support.cluster.consul import ConsulAgent, certificates, consul_binary
+from support.daemon.starting import forked_nodegate
 from support.gateway import Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
@@ -110,10 +110,7 @@ async def test_a_node_added_by_command_is_a_service_with_a_check_until_it_is_rem
 
 async def test_a_script_check_of_consul_is_nodegate_check(passing_agent: ConsulAgent) -> None:
     agent = passing_agent
-    script = (
-        'check = "script"\ncheck_interval = 1\n'
-        + f'check_command = ["{sys.executable}", "-m", "nodegate", "check"]'
-    )
+    script = 'check = "script"\ncheck_interval = 1\n' + f'check_command = ["{forked_nodegate()}", "check"]'
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(toml=toml(agent, script)) as gateway:

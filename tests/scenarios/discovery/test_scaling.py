@@ -4,30 +4,25 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nodegate.lab.control import Control
-from nodegate.lab.lab import Lab
 from support import until
+from support.daemon.starting import forked_nodegate
 from support.gateway import QUICK, Gateway, flowing, quick_lab, unharmed
+from support.site import Site
 
 pytestmark = pytest.mark.scenario
 
 EAGER = "cooldown = 0.2\nreplace_after = 1.0\nidle_for = 0.5\ntimeout = 20.0\n"
 
 
-@dataclass(frozen=True)
-class Scene:
-    lab: Lab
-    gateway: Gateway
-
+class ScaledSite(Site):
     async def rows(self) -> list[dict[str, Any]]:
         """Nodes that nodegate started."""
         return [row for name, row in (await self.gateway.nodes()).items() if "-auto-" in name]
@@ -60,40 +55,39 @@ class Scene:
 
 
 @asynccontextmanager
-async def scene(*, scaling: str = "size = 3\n", start: str = "", **options: Any) -> AsyncIterator[Scene]:
+async def scaled_site(
+    *, scaling: str = "size = 3\n", start: str = "", **options: Any
+) -> AsyncIterator[ScaledSite]:
     """Three lab nodes behind a gateway whose pool the lab itself scales."""
-    async with quick_lab() as lab:
+    async with quick_lab() as lab, AsyncExitStack() as stack:
         control = Control(lab)
         url = await control.start()
-        provider = [sys.executable, "-m", "nodegate", "lab", "provider"]
+        provider = [str(forked_nodegate()), "lab", "provider"]
         table = f"\n[pools.main.scaling]\n{scaling}{EAGER}"
         table += f"start = {start or json.dumps([*provider, 'start', '--control', url])}\n"
         table += f"stop = {json.dumps([*provider, 'stop', '--control', url])}\n"
-        try:
-            await lab.start(3)
-            async with Gateway(lab.nodes, toml=QUICK + table, **options) as gateway:
-                await gateway.until_serving("iri-1", "iri-2", "iri-3")
-                yield Scene(lab, gateway)
-        finally:
-            await control.stop()
+        stack.push_async_callback(control.stop)
+        gateway = await stack.enter_async_context(Gateway(await lab.start(3), toml=QUICK + table, **options))
+        await gateway.until_serving("iri-1", "iri-2", "iri-3")
+        yield ScaledSite(lab, gateway, stack)
 
 
 async def test_a_dead_node_is_replaced_and_the_replacement_goes_when_it_is_back() -> None:
-    async with scene() as stage:
-        load = stage.gateway.load()
+    async with scaled_site() as pool:
+        load = pool.gateway.load()
         await load.start()
-        await stage.lab.fault("iri-2", "refuse")
-        (name,) = await stage.until_started()
-        assert stage.of_its_own() == [name]
+        await pool.lab.fault("iri-2", "refuse")
+        (name,) = await pool.until_started()
+        assert pool.of_its_own() == [name]
         await flowing(load)
-        await stage.lab.heal("iri-2")
-        await until(lambda: not stage.of_its_own(), what="the replacement is stopped")
-        await until(stage_is_settled(stage), what="nothing is owed any more")
+        await pool.lab.heal("iri-2")
+        await until(lambda: not pool.of_its_own(), what="the replacement is stopped")
+        await until(is_settled(pool), what="nothing is owed any more")
         unharmed(await load.stop())
-        said = await stage.gateway.cli("scale", "status")
+        said = await pool.gateway.cli("scale", "status")
         assert said.code == 0
         assert "3 healthy, 3 wanted" in said.out
-        logged = await stage.until_events("scaled", 3)
+        logged = await pool.until_events("scaled", 3)
         assert [(row["data"]["action"], row["data"]["node"]) for row in logged] == [
             ("start", name),
             ("drain", name),
@@ -106,22 +100,22 @@ async def test_a_dead_node_is_replaced_and_the_replacement_goes_when_it_is_back(
         )
 
 
-def stage_is_settled(stage: Scene) -> Any:
+def is_settled(pool: ScaledSite) -> Any:
     async def settled() -> bool:
-        return not (await stage.scaling())["own"] and not await stage.rows()
+        return not (await pool.scaling())["own"] and not await pool.rows()
 
     return settled
 
 
 async def test_a_node_that_was_started_is_not_forgotten_over_a_restart_and_goes_when_it_is_removed() -> None:
-    async with scene(scaling="size = 4\n") as stage:
-        (name,) = await stage.until_started()
-        await stage.gateway.kill()
-        await stage.gateway.start()
-        assert [own["id"] for own in (await stage.scaling())["own"]] == [name]
-        assert (await stage.gateway.cli("nodes", "remove", name)).code == 0
-        await until(lambda: name not in stage.of_its_own(), what="the node itself is stopped")
-        (other,) = await stage.until_started()
+    async with scaled_site(scaling="size = 4\n") as pool:
+        (name,) = await pool.until_started()
+        await pool.gateway.kill()
+        await pool.gateway.start()
+        assert [own["id"] for own in (await pool.scaling())["own"]] == [name]
+        assert (await pool.gateway.cli("nodes", "remove", name)).code == 0
+        await until(lambda: name not in pool.of_its_own(), what="the node itself is stopped")
+        (other,) = await pool.until_started()
         assert other != name
 
 
@@ -130,56 +124,56 @@ async def test_a_failing_provider_is_reported_with_its_message_and_retried_for_t
 ) -> None:
     calls = tmp_path / "calls"
     script = f"read -r line; echo $NODEGATE_NODE >> {calls}; echo 'no quota left' >&2; exit 4"
-    async with scene(scaling="size = 4\n", start=json.dumps(["/bin/sh", "-c", script])) as stage:
+    async with scaled_site(scaling="size = 4\n", start=json.dumps(["/bin/sh", "-c", script])) as pool:
         await until(
             lambda: calls.exists() and len(calls.read_text().split()) > 1,
             what="the provider is retried",
         )
         assert len(set(calls.read_text().split())) == 1
-        said = await stage.gateway.cli("scale", "status", "--json")
+        said = await pool.gateway.cli("scale", "status", "--json")
         assert said.code == 1
-        (pool,) = said.json["pools"]
-        assert "ended with exit code 4: no quota left" in pool["failure"]
-        assert [own["phase"] for own in pool["own"]] == ["starting"]
-        logged = await stage.until_events("scaling-failed", 2)
+        (row,) = said.json["pools"]
+        assert "ended with exit code 4: no quota left" in row["failure"]
+        assert [own["phase"] for own in row["own"]] == ["starting"]
+        logged = await pool.until_events("scaling-failed", 2)
         assert logged[0]["text"].endswith("ended with exit code 4: no quota left")
         assert logged[0]["severity"] == "warning"
 
         async def fires() -> bool:
-            alerts = await stage.gateway.api("GET", "/api/v1/alerts")
+            alerts = await pool.gateway.api("GET", "/api/v1/alerts")
             return any(row["rule"] == "scaling-failed" for row in alerts["alerts"])
 
         await until(fires, what="the alert fires")
 
 
 async def test_a_dry_run_shows_the_very_call_and_makes_none() -> None:
-    async with scene(scaling="size = 4\ndry_run = true\n") as stage:
+    async with scaled_site(scaling="size = 4\ndry_run = true\n") as pool:
 
         def said_so() -> list[str]:
             # On a busy machine the first probes may take so long that fewer nodes count as healthy at first.
-            lines = [line for line in stage.gateway.log.splitlines() if "dry run: would start a node" in line]
+            lines = [line for line in pool.gateway.log.splitlines() if "dry run: would start a node" in line]
             return [line for line in lines if "3 healthy nodes, 4 wanted" in line]
 
         await until(said_so, what="it says what it would do")
-        said = await stage.gateway.cli("scale", "status", "--dry-run")
+        said = await pool.gateway.cli("scale", "status", "--dry-run")
         assert "would call:" in said.out
         assert "NODEGATE_ACTION=start" in said.out
         assert '"healthy": 3, "wanted": 4' in said.out
-        assert stage.of_its_own() == []
+        assert pool.of_its_own() == []
         assert len(said_so()) == 1
 
 
 async def test_more_load_brings_nodes_up_to_the_limit() -> None:
-    async with scene(scaling="size = 3\nmax_size = 4\nload_per_node = 5.0\n") as stage:
-        load = stage.gateway.load(connections=30, rate=120.0)
+    async with scaled_site(scaling="size = 3\nmax_size = 4\nload_per_node = 5.0\n") as pool:
+        load = pool.gateway.load(connections=30, rate=120.0)
         await load.start()
 
         async def asks_for_more() -> dict[str, Any] | None:
-            pool = await stage.scaling()
-            return pool if (pool["rate"] or 0) > 4 * 5.0 else None
+            row = await pool.scaling()
+            return row if (row["rate"] or 0) > 4 * 5.0 else None
 
         # The figures are those of one moment: on a busy machine the next one may bring less load.
-        pool = await until(asks_for_more, what="the load asks for more nodes than there may be")
-        assert pool["wanted"] == 4
-        await stage.until_started(1)
+        row = await until(asks_for_more, what="the load asks for more nodes than there may be")
+        assert row["wanted"] == 4
+        await pool.until_started(1)
         unharmed(await load.stop())

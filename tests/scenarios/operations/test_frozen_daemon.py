@@ -48,7 +48,8 @@ async def test_a_frozen_daemon_recovers_alerts_and_removes_a_bad_node(fault: str
     async with quick_lab() as lab:
         await lab.start(3, kind="evm")
         async with Gateway(lab.nodes, toml=toml, start=False) as gateway:
-            gateway.prefix = ("env", f"PYTHONPATH={tmp_path}")
+            if fault in HANGS:
+                gateway.prefix = ("env", f"PYTHONPATH={tmp_path}")
             await gateway.start()
             await gateway.until_serving(*ids(lab.nodes))
             master = gateway.haproxy_pids[0]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -76,7 +77,18 @@ def fork_server() -> str:
         use_fork_server(
             _start_server("preloaded", _start_server("preloaded_relay", " " * RELAY_COMMAND_BYTES))
         )
+        client = Path(forking.__file__).with_name("forked.py")
+        program = forked_nodegate()
+        program.write_text(
+            f'#!/bin/sh\nexec {shlex.join((sys.executable, "-IS", str(client), _SERVER[0]))} "$@"\n'
+        )
+        program.chmod(0o755)
     return _SERVER[0]
+
+
+def forked_nodegate() -> Path:
+    """An executable `nodegate` that uses the fork server. Its folder has no other programs."""
+    return Path(fork_server()).with_name("nodegate")
 
 
 def use_fork_server(path: str) -> None:
