@@ -5,25 +5,28 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.async_api import Browser, expect
+from playwright.async_api import expect
 
 from nodegate.lab.lab import Lab
 from support import free_port, until
-from support.clients.browser import Tab, chromium, needs_chromium, open_at, tab
+from support.clients.browser import chromium, needs_chromium, open_at, tab
+from support.clients.dashboard import Dashboard
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.daemon.portal_rig import MailServer, portal_toml, register
 from support.gateway import QUICK, Gateway, quick_lab
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
 pytestmark = [
     pytest.mark.scenario,
     pytest.mark.timeout(900),
     needs_chromium,
+    ON_FILE_LOOP,
 ]
 
 CLUSTER = """
@@ -47,38 +50,25 @@ severity = "info"
 MEMBERS = "friend@example.org", "outsider@example.org"
 
 
-@dataclass
-class Stage:
-    """Two gateways of one cluster, the first with a registration page, and a browser."""
+@dataclass(frozen=True)
+class Fleet(Dashboard):
+    """The dashboard of a gateway with a registration page. `second` is the other gateway of its cluster."""
 
-    first: Gateway
     second: Gateway
     portal: str
     mails: MailServer
     lab: Lab
-    browser: Browser
     alert_log: Path
     """What the alerts' channel was given, one document a line."""
 
-    @asynccontextmanager
-    async def logged_in(self) -> AsyncIterator[Tab]:
-        """A window of the first gateway's operator."""
-        token = (self.first.state / "token").read_text().strip()
-        async with tab(self.browser, bypass_csp=True) as window:
-            await window.page.goto(f"http://{self.first.admin}/ui/login")
-            await window.page.get_by_label("Password or admin token").fill(token)
-            await window.page.get_by_role("button", name="Log in").click()
-            await expect(window.page.get_by_role("navigation")).to_be_visible()
-            yield window
-
     async def rows(self) -> dict[str, dict[str, Any]]:
         """Registrations by their owners' addresses."""
-        document = await self.first.api("GET", "/api/v1/registrations")
+        document = await self.gateway.api("GET", "/api/v1/registrations")
         return {row["email"]: row for row in document["registrations"]}
 
 
-@pytest.fixture
-async def stage() -> AsyncIterator[Stage]:
+@per_file
+async def fleet() -> AsyncIterator[Fleet]:
     consul_binary()
     async with AsyncExitStack() as stack:
         consul = stack.enter_context(ConsulAgent())
@@ -95,7 +85,7 @@ async def stage() -> AsyncIterator[Stage]:
             toml = cluster + QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n') + more
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         browser = await stack.enter_async_context(chromium())
-        yield Stage(*gateways, f"http://{listen}", mails, lab, browser, alert_log)
+        yield Fleet(gateways[0], browser, gateways[1], f"http://{listen}", mails, lab, alert_log)
 
 
 def said(alert_log: Path) -> str:
@@ -103,25 +93,24 @@ def said(alert_log: Path) -> str:
     return alert_log.read_text() if alert_log.exists() else ""
 
 
-async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stage: Stage) -> None:
-    async with tab(stage.browser, java_script_enabled=False) as owner:
-        for email, node in zip(MEMBERS, stage.lab.nodes, strict=True):
-            await register(owner.page, stage.portal, node.url, email)
-            await owner.page.goto((await stage.mails.mail(email, "Confirm your node")).link)
+async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(fleet: Fleet) -> None:
+    async with tab(fleet.browser, java_script_enabled=False) as owner:
+        for email, node in zip(MEMBERS, fleet.lab.nodes, strict=True):
+            await register(owner.page, fleet.portal, node.url, email)
+            await owner.page.goto((await fleet.mails.mail(email, "Confirm your node")).link)
             await owner.page.get_by_role("button", name="Confirm and join").click()
             await expect(owner.page.get_by_role("heading", level=1)).to_have_text("My nodes")
-    assert await stage.first.nodes() == {}
+    assert await fleet.gateway.nodes() == {}
     await until(
         lambda: (
-            len(re.findall("is registered and is waiting for approval", said(stage.alert_log)))
+            len(re.findall("is registered and is waiting for approval", said(fleet.alert_log)))
             >= len(MEMBERS)
         ),
         what="the operator is notified of both",
     )
-    friend, outsider = (node.url for node in stage.lab.nodes)
-    async with stage.logged_in() as window:
+    friend, outsider = (node.url for node in fleet.lab.nodes)
+    async with fleet.logged_in("/ui/registrations", password=fleet.gateway.token, bypass_csp=True) as window:
         page = window.page
-        await open_at(page, f"http://{stage.first.admin}/ui/registrations")
         waiting = page.get_by_role("table", name="Waiting registrations")
         await expect(waiting.locator("tbody tr")).to_have_count(2)
         badge = page.get_by_role("link", name="Registrations 2 pending")
@@ -137,11 +126,11 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         await window.screenshot("dashboard-decide-dark-1360")
         await dialog.get_by_role("button", name="Approve").click()
         await expect(page.locator(".message")).to_contain_text(f"the node {friend} is approved")
-        [name] = await until(stage.first.nodes, what="the gateway has the node")
-        await stage.first.until_serving(name)
-        row = (await stage.rows())["friend@example.org"]
+        [name] = await until(fleet.gateway.nodes, what="the gateway has the node")
+        await fleet.gateway.until_serving(name)
+        row = (await fleet.rows())["friend@example.org"]
         assert (row["state"], row["node"]) == ("active", name)
-        await stage.mails.mail("friend@example.org", "is in")
+        await fleet.mails.mail("friend@example.org", "is in")
 
         await page.get_by_role("button", name=f"Review the registration of {outsider}").click()
         await dialog.get_by_label("Reason, e-mailed to the owner").fill("<b>members only</b>")
@@ -155,30 +144,37 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         await expect(page.get_by_role("button", name=f"End the registration of {friend}")).to_be_in_viewport(
             ratio=1
         )
-        assert (await stage.rows())["outsider@example.org"]["state"] == "rejected"
-        assert list(await stage.first.nodes()) == [name]
-        assert "members only" in (await stage.mails.mail("outsider@example.org", "was not accepted")).text
+        assert (await fleet.rows())["outsider@example.org"]["state"] == "rejected"
+        assert list(await fleet.gateway.nodes()) == [name]
+        assert "members only" in (await fleet.mails.mail("outsider@example.org", "was not accepted")).text
         await window.screenshots("dashboard-registrations-decided")
         assert await window.axe() == []
 
-        await open_at(page, f"http://{stage.first.admin}/ui/events")
+        await open_at(page, f"{fleet.url}/ui/events")
         await expect(page.get_by_text(f"the registration of {friend} is approved")).to_be_visible()
         assert window.faults == []
-    await stage.second.until_serving(name)  # the other gateway has it too
+    await fleet.second.until_serving(name)  # the other gateway has it too
 
 
-async def test_the_other_gateways_are_shown_with_what_is_wrong_with_them(stage: Stage) -> None:
-    async with stage.logged_in() as window:
+@per_case
+async def restart_afterwards(fleet: Fleet) -> AsyncIterator[None]:
+    yield
+    if not fleet.second.alive:
+        await fleet.second.start()
+
+
+@pytest.mark.usefixtures("restart_afterwards")
+async def test_the_other_gateways_are_shown_with_what_is_wrong_with_them(fleet: Fleet) -> None:
+    async with fleet.logged_in("/ui/cluster", password=fleet.gateway.token, bypass_csp=True) as window:
         page = window.page
-        await open_at(page, f"http://{stage.first.admin}/ui/cluster")
         rows = page.get_by_role("table", name="Gateways").locator("tbody tr")
         await expect(rows).to_have_count(2)
         await expect(rows.filter(has_text="east (this one)")).to_contain_text("alive")
-        await expect(rows.filter(has_text="west")).to_contain_text(stage.second.listen)
+        await expect(rows.filter(has_text="west")).to_contain_text(fleet.second.listen)
         await expect(rows.filter(has_text="west")).to_contain_text("alive")
         await window.screenshots("dashboard-cluster-alive")
         assert await window.axe() == []
-        await stage.second.kill()
+        await fleet.second.kill()
         await expect(rows.filter(has_text="west")).to_contain_text("gone")
         await window.screenshots("dashboard-cluster-gone")
         assert await window.axe() == []
@@ -186,7 +182,7 @@ async def test_the_other_gateways_are_shown_with_what_is_wrong_with_them(stage: 
         async def loss_is_logged() -> bool:
             # Where the machine is busy it may have been missed for a moment before.
             path = "/api/v1/events?kind=peer-lost&kind=peer-back&subject=peer/west"
-            found = (await stage.first.api("GET", path))["events"]
+            found = (await fleet.gateway.api("GET", path))["events"]
             return bool(found) and found[-1]["kind"] == "peer-lost"
 
         await until(loss_is_logged, what="the loss is an event")

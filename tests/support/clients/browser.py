@@ -22,6 +22,8 @@ AXE = ROOT / "tests" / "js" / "node_modules" / "axe-core" / "axe.min.js"
 CHROMIUM = shutil.which("chromium-headless-shell")
 """Chromium without its windows: it starts in a third of the time."""
 DEAF = Path(__file__).with_name("deafchromium.py")
+OPTIONS = ("--no-sandbox", "--disable-gpu", "--disable-software-rasterizer", "--js-flags=--max-opt=1")
+"""A page lives for seconds here, so the optimising compilers would cost more than they save."""
 IN_TRANSITION = ".q-dialog[aria-modal=false], [class*=-enter-active], [class*=-leave-active]"
 """A dialog that is opening or closing: it is half transparent, or has lost its title already."""
 WIDE = (1360, 900)
@@ -39,7 +41,7 @@ needs_chromium = pytest.mark.skipif(
 async def chromium() -> AsyncIterator[Browser]:
     """One browser process."""
     async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=DEAF, args=["--no-sandbox"])
+        browser = await playwright.chromium.launch(executable_path=DEAF, args=OPTIONS)
         try:
             yield browser
         finally:
@@ -80,7 +82,8 @@ class Tab:
         if not AXE.is_file():
             pytest.skip("axe-core is not installed; `make setup` does it")
         await expect(self.page.locator(IN_TRANSITION)).to_have_count(0)
-        await self.page.evaluate(AXE.read_text("utf-8"))
+        if not await self.page.evaluate("'axe' in window"):
+            await self.page.evaluate(AXE.read_text("utf-8"))
         report: dict[str, Any] = await self.page.evaluate("axe.run({resultTypes: ['violations']})")
         return [
             f"{rule['id']}: {rule['help']}: {node['html'][:160]}"
@@ -136,4 +139,4 @@ async def is_live(page: Page) -> None:
             return bool(await page.evaluate("window.did_handshake"))
         return False
 
-    await until(connected, what="the page is connected")
+    await until(connected, what="the page is connected", every=0.1)
