@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -109,12 +110,17 @@ async def test_a_new_gateway_reads_the_keys_in_consul(release: Path) -> None:
             await check_keys(gateway, recorded["secrets"])
 
 
-async def test_a_new_gateway_reads_the_objects_in_kubernetes(release: Path) -> None:
-    recorded = read_json(release / "customers-kubernetes.json")
+@pytest.fixture(scope="module")
+def server() -> Iterator[ApiServer]:
     with ApiServer() as server:
-        cluster = server.cluster()
-        customers.write_objects(cluster, recorded["registry"])
-        async with customers.gateway_on(cluster.toml) as gateway:
-            await gateway.start()
-            await until_complete(gateway, recorded, USAGE_DAYS)
-            await check_keys(gateway, recorded["secrets"])
+        yield server
+
+
+async def test_a_new_gateway_reads_the_objects_in_kubernetes(release: Path, server: ApiServer) -> None:
+    recorded = read_json(release / "customers-kubernetes.json")
+    cluster = server.cluster()
+    customers.write_objects(cluster, recorded["registry"])
+    async with customers.gateway_on(cluster.toml) as gateway:
+        await gateway.start()
+        await until_complete(gateway, recorded, USAGE_DAYS)
+        await check_keys(gateway, recorded["secrets"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import secrets
 import shutil
 import ssl
@@ -105,7 +106,7 @@ class ApiServer:
                 )
             return False
 
-        until_sync(ready, what="the API server is ready")
+        until_sync(ready, what="the API server is ready", every=0.2)
 
     def kill(self) -> None:
         assert self.process is not None
@@ -196,8 +197,11 @@ class ApiServer:
         return KubernetesCluster(self, name, token)
 
     def _spawn(self, binary: Path, *arguments: str) -> subprocess.Popen[bytes]:
+        environ = os.environ | {"GOGC": "300"}  # a start would spend much of its time collecting garbage
         with (self.folder / "log").open("ab") as log:
-            return subprocess.Popen([binary, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            return subprocess.Popen(
+                [binary, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environ
+            )
 
 
 class KubernetesCluster:
