@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -49,13 +48,8 @@ async def test_while_another_program_locks_the_registry_only_writes_fail_with_a_
             unharmed(stream.report())
 
 
-@pytest.mark.parametrize(
-    ("damage", "words"),
-    [(overwrite, "damaged"), (cut, "damaged"), (replace_by_text, "damaged"), (Path.unlink, "is gone")],
-)
-async def test_a_registry_damaged_at_run_time_is_reported_and_clients_are_unaffected(
-    damage: Callable[[Path], object], words: str
-) -> None:
+async def test_a_registry_damaged_at_run_time_is_reported_and_clients_are_unaffected() -> None:
+    damages = {overwrite: "damaged", cut: "damaged", replace_by_text: "damaged", Path.unlink: "is gone"}
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes[:2]) as gateway:
@@ -63,51 +57,56 @@ async def test_a_registry_damaged_at_run_time_is_reported_and_clients_are_unaffe
             await gateway.api("POST", "/api/v1/nodes", {"id": extra.id, "url": extra.url, "kind": "iri"})
             await gateway.until_serving(*ids(lab.nodes))
             file = gateway.state / "registry.db"
-            backup = file.read_bytes()
             async with gateway.load() as stream:
-                damage(file)
-                damaged = file.read_bytes() if file.exists() else None
-                impaired = await gateway.until_fault(words)
-                assert not impaired["registry"]["ok"]
-                assert words in impaired["registry"]["text"]
-                assert str(file) in impaired["registry"]["text"]
-                refused = await gateway.api(
-                    "PATCH", f"/api/v1/nodes/{extra.id}", {"intent": "drain"}, expect=503
-                )
-                assert words in refused["error"]["message"]
-                passes = (await gateway.status())["passes"]
-                await gateway.until_status(lambda status: status["passes"] > passes, "passes go on")
-                await gateway.until_serving(*ids(lab.nodes))
-                await flowing(stream)
-                assert (file.read_bytes() if file.exists() else None) == damaged  # left as it is
+                for damage, words in damages.items():
+                    backup = file.read_bytes()
+                    damage(file)
+                    damaged = file.read_bytes() if file.exists() else None
+                    impaired = await gateway.until_fault(words)
+                    assert not impaired["registry"]["ok"]
+                    assert words in impaired["registry"]["text"]
+                    assert str(file) in impaired["registry"]["text"]
+                    refused = await gateway.api(
+                        "PATCH", f"/api/v1/nodes/{extra.id}", {"intent": "drain"}, expect=503
+                    )
+                    assert words in refused["error"]["message"]
+                    passes = (await gateway.status())["passes"]
+                    await gateway.until_status(
+                        lambda status, old=passes: status["passes"] > old, "passes go on"
+                    )
+                    await gateway.until_serving(*ids(lab.nodes))
+                    await flowing(stream)
+                    assert (file.read_bytes() if file.exists() else None) == damaged  # left as it is
 
-                file.write_bytes(backup)
-                await gateway.until_status(lambda status: status["state"] == "ok", "it is healed")
-                await gateway.intend(extra.id, "drain")
-                await gateway.until_node(extra.id, lambda row: row["serving"] is False, "is drained")
+                    file.write_bytes(backup)
+                    await gateway.until_status(lambda status: status["state"] == "ok", "it is healed")
+                    await gateway.intend(extra.id, "drain")
+                    await gateway.until_node(extra.id, lambda row: row["serving"] is False, "is drained")
+                    await gateway.intend(extra.id, "serve")
+                    await gateway.until_serving(extra.id)
             unharmed(stream.report())
 
 
-@pytest.mark.parametrize("damage", [overwrite, cut, replace_by_text])
-async def test_nodegate_does_not_start_on_a_damaged_registry_and_leaves_all_as_it_is(
-    damage: Callable[[Path], object],
-) -> None:
+async def test_nodegate_does_not_start_on_a_damaged_registry_and_leaves_all_as_it_is() -> None:
     async with quick_lab() as lab:
         await lab.start(1)
         async with Gateway(lab.nodes) as gateway:
             assert await gateway.interrupt() == 0
             file = gateway.state / "registry.db"
-            damage(file)
-            damaged = file.read_bytes()
-            said = len(gateway.log)
-            await gateway.start(ready=False)
-            assert await gateway.ended() == 4
-            (message,) = gateway.log[said:].splitlines()
-            assert "damaged" in message
-            assert str(file) in message
-            assert gateway.haproxies() == []
-            assert not (gateway.state / "admin").exists()
-            assert file.read_bytes() == damaged
+            intact = file.read_bytes()
+            for damage in (overwrite, cut, replace_by_text):
+                file.write_bytes(intact)
+                damage(file)
+                damaged = file.read_bytes()
+                said = len(gateway.log)
+                await gateway.start(ready=False)
+                assert await gateway.ended() == 4
+                (message,) = gateway.log[said:].splitlines()
+                assert "damaged" in message
+                assert str(file) in message
+                assert gateway.haproxies() == []
+                assert not (gateway.state / "admin").exists()
+                assert file.read_bytes() == damaged
 
 
 async def test_haproxy_serves_on_when_nodegate_cannot_come_back_because_of_its_registry() -> None:

@@ -18,15 +18,24 @@ from nodegate.policy.compiler.pools import compile_policy
 from support.dataplane.dataplane_support import Node
 from support.dataplane.fabio_lookup import lookup
 from support.dataplane.fabio_rig import FabioRig, shared
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 HASH = "$6$saltsalt$8yZVgv/IJ/dY8H8m/fBUfe1Vt/KbTPhR/vpng19yOGFQ9c6PkxzUVxlxR9nfGQke6egr9mv.I/hKgwqpxtkSQ."
 """The password `tesT` as crypt(3) writes it."""
 
 
-@pytest.fixture
+@per_file
 async def rig() -> AsyncIterator[FabioRig]:
+    """Each call of `serve` replaces all services."""
+    async with FabioRig() as rig:
+        yield rig
+
+
+@per_case
+async def own_rig() -> AsyncIterator[FabioRig]:
+    """For a case that stops nodes, sets policies, or depends on where round robin begins."""
     async with FabioRig() as rig:
         yield rig
 
@@ -148,6 +157,7 @@ REDIRECTS = (
 
 
 async def test_redirects_lead_where_their_pattern_says(rig: FabioRig) -> None:
+    reloads = rig.reloads
     for tag, asked, location in REDIRECTS:
         await rig.serve({"web-1": [tag]})
         answer = await rig.get(asked)
@@ -156,7 +166,7 @@ async def test_redirects_lead_where_their_pattern_says(rig: FabioRig) -> None:
             int(tag.partition("redirect=")[2][:3]),
             location,
         )
-    assert rig.reloads <= 2
+    assert rig.reloads - reloads <= 2
 
 
 async def test_a_redirect_to_itself_is_skipped(rig: FabioRig) -> None:
@@ -201,25 +211,26 @@ async def test_access_rules_hold_for_the_connection_and_for_all_it_speaks_for(ri
     assert rig.reloads - reloads <= 1  # two services are gone, the rules were maps
 
 
-@pytest.mark.parametrize(
-    "options",
-    [
-        "allow=ip:127.0.0.1 deny=ip:10.0.0.0/8",
-        "allow=ip:300.0.0.0/8",
-        "allow=127.0.0.1",
-        "deny=",
-        "allow=ip:",
-    ],
+INVALID_RULES = (
+    "allow=ip:127.0.0.1 deny=ip:10.0.0.0/8",
+    "allow=ip:300.0.0.0/8",
+    "allow=127.0.0.1",
+    "deny=",
+    "allow=ip:",
 )
+
+
 @pytest.mark.parametrize("strict", [False, True])
-async def test_an_invalid_access_rule_denies_everyone(options: str, strict: bool) -> None:
+async def test_an_invalid_access_rule_denies_everyone(strict: bool) -> None:
     async with FabioRig({"fabio": {"strict": strict}}) as rig:
-        found = await rig.serve(
-            {"web-1": [f"urlprefix-/a {options}", "urlprefix-/b"], "other-1": ["urlprefix-/c"]}
-        )
-        assert any("closed for everybody" in fault for fault in found.faults)
-        assert (await rig.get("/a")).status == 403
-        assert ((await rig.get("/b")).node, (await rig.get("/c")).node) == ("web-1", "other-1")
+        for number, options in enumerate(INVALID_RULES):
+            path = f"/a{number}"
+            found = await rig.serve(
+                {"web-1": [f"urlprefix-{path} {options}", "urlprefix-/b"], "other-1": ["urlprefix-/c"]}
+            )
+            assert any("closed for everybody" in fault for fault in found.faults), options
+            assert (await rig.get(path)).status == 403, options
+            assert ((await rig.get("/b")).node, (await rig.get("/c")).node) == ("web-1", "other-1")
 
 
 async def test_basic_authentication_by_the_named_scheme(tmp_path: Path) -> None:
@@ -273,35 +284,35 @@ async def drawn(rig: FabioRig, place: str, count: int = 300) -> Counter[str | No
     return Counter([(await rig.get(place)).node for _ in range(count)])
 
 
-async def test_fixed_weights_are_shares_of_a_route(rig: FabioRig) -> None:
-    await rig.serve({"web-1": ["urlprefix-/ weight=0.2"], "web-2": ["urlprefix-/"]})
-    counts = await drawn(rig, "/", 100)
+async def test_fixed_weights_are_shares_of_a_route(own_rig: FabioRig) -> None:
+    await own_rig.serve({"web-1": ["urlprefix-/ weight=0.2"], "web-2": ["urlprefix-/"]})
+    counts = await drawn(own_rig, "/", 100)
     assert (counts["web-1"], counts["web-2"]) == (20, 80)
 
 
-async def test_a_canary_gets_its_share_of_another_services_route(rig: FabioRig) -> None:
-    await rig.serve(
+async def test_a_canary_gets_its_share_of_another_services_route(own_rig: FabioRig) -> None:
+    await own_rig.serve(
         {
             "web-1": ["urlprefix-/", "urlprefix-/own"],
             "web-2": ["urlprefix-/", "urlprefix-/own"],
             "canary-1": ["urlprefix-/ weight=0.1"],
         }
     )
-    counts = await drawn(rig, "/", 100)
+    counts = await drawn(own_rig, "/", 100)
     assert abs(counts["canary-1"] - 10) <= 1
     assert abs(counts["web-1"] - counts["web-2"]) <= 2
-    assert set(await drawn(rig, "/own", 20)) == {"web-1", "web-2"}
-    reloads = rig.reloads
-    await rig.serve(
+    assert set(await drawn(own_rig, "/own", 20)) == {"web-1", "web-2"}
+    reloads = own_rig.reloads
+    await own_rig.serve(
         {
             "web-1": ["urlprefix-/", "urlprefix-/own"],
             "web-2": ["urlprefix-/", "urlprefix-/own"],
             "canary-1": ["urlprefix-/ weight=0.5"],
         }
     )
-    counts = await drawn(rig, "/", 100)
+    counts = await drawn(own_rig, "/", 100)
     assert abs(counts["canary-1"] - 50) <= 2
-    assert rig.reloads == reloads
+    assert own_rig.reloads == reloads
 
 
 async def test_variants_that_are_treated_differently_share_by_lot(rig: FabioRig) -> None:
@@ -318,16 +329,16 @@ async def test_variants_that_are_treated_differently_share_by_lot(rig: FabioRig)
     assert set(await drawn(rig, "/a/x", 40)) == {"web-1"}
 
 
-async def test_a_node_that_dies_while_its_check_passes_costs_no_request(rig: FabioRig) -> None:
-    await rig.serve(
+async def test_a_node_that_dies_while_its_check_passes_costs_no_request(own_rig: FabioRig) -> None:
+    await own_rig.serve(
         {"web-1": ["urlprefix-/"], "web-2": ["urlprefix-/"], "canary-1": ["urlprefix-/ weight=0.2"]}
     )
-    dead: Node = rig.running["web-2"]
+    dead: Node = own_rig.running["web-2"]
     await dead.stop()
-    counts = await drawn(rig, "/", 100)
+    counts = await drawn(own_rig, "/", 100)
     assert set(counts) == {"web-1", "canary-1"}
-    await rig.running["canary-1"].stop()
-    assert set(await drawn(rig, "/", 30)) == {"web-1"}
+    await own_rig.running["canary-1"].stop()
+    assert set(await drawn(own_rig, "/", 30)) == {"web-1"}
 
 
 async def test_no_tag_of_one_service_touches_another(rig: FabioRig) -> None:
@@ -531,11 +542,11 @@ async def test_the_pool_main_takes_the_rest_once_it_is_declared() -> None:
         assert (await rig.get("/nothing")).status == 503  # it has no node
 
 
-async def test_a_service_gets_the_client_address_even_if_another_pool_has_a_policy(rig: FabioRig) -> None:
+async def test_a_service_gets_the_client_address_even_if_another_pool_has_a_policy(own_rig: FabioRig) -> None:
     policies = {"iri": compile_policy(load_policy("iri").policy)}
-    rig.guarded = GuardedPools(names={"main": "iri"}, policies=policies)
-    await rig.serve({"web-1": ["urlprefix-/web"]})
-    found = await rig.get("/web", X_Forwarded_For="192.0.2.66", X_Real_IP="192.0.2.66")
+    own_rig.guarded = GuardedPools(names={"main": "iri"}, policies=policies)
+    await own_rig.serve({"web-1": ["urlprefix-/web"]})
+    found = await own_rig.get("/web", X_Forwarded_For="192.0.2.66", X_Real_IP="192.0.2.66")
     assert found.node == "web-1"
     assert {found.sent["x-forwarded-for"], found.sent["x-real-ip"]} == {"127.0.0.1"}
 

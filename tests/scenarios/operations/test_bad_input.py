@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
 
 from nodegate import cli
 from support.gateway import Gateway, flowing, ids, quick_lab, run, unharmed
+from support.sharing import ON_FILE_LOOP, per_file
 
 pytestmark = pytest.mark.scenario
 
@@ -238,32 +239,29 @@ async def test_a_state_directory_with_too_long_a_path_is_an_error() -> None:
         assert len(message.splitlines()) == 1
 
 
-@pytest.mark.parametrize(
-    "names",
-    [
+async def test_damaged_files_that_nodegate_can_regenerate_are_regenerated() -> None:
+    groups = (
         ("haproxy/haproxy.cfg",),
         ("haproxy/haproxy.cfg", "haproxy/haproxy.cfg.good"),
         ("haproxy/maps/routes.map", "haproxy/maps/methods.map"),
         ("lock", "admin"),
-    ],
-    ids=" ".join,
-)
-async def test_damaged_files_that_nodegate_can_regenerate_are_regenerated(names: tuple[str, ...]) -> None:
+    )
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes[:1]) as gateway:
             extra = lab.nodes[1]
             await gateway.api("POST", "/api/v1/nodes", {"id": extra.id, "url": extra.url, "kind": "iri"})
             await gateway.until_serving(*ids(lab.nodes))
-            await gateway.kill()
-            gateway.kill_haproxy()
-            for name in names:
-                (gateway.state / name).write_bytes(b"\xff\xfe\x00 spoiled \x80\n")
-            await gateway.start()
-            await gateway.until_serving(*ids(lab.nodes))
-            async with gateway.load() as stream:
-                await flowing(stream)
-            unharmed(stream.report())
+            for names in groups:
+                await gateway.kill()
+                gateway.kill_haproxy()
+                for name in names:
+                    (gateway.state / name).write_bytes(b"\xff\xfe\x00 spoiled \x80\n")
+                await gateway.start()
+                await gateway.until_serving(*ids(lab.nodes))
+                async with gateway.load() as stream:
+                    await flowing(stream)
+                unharmed(stream.report())
 
 
 async def test_a_damaged_token_is_reported_and_not_overwritten() -> None:
@@ -294,6 +292,13 @@ async def test_a_wrong_file_does_not_take_a_running_gateway_down() -> None:
             unharmed(stream.report())
 
 
+@per_file
+async def gateway() -> AsyncIterator[Gateway]:
+    """A gateway with the node iri-1, for cases in which it refuses every change."""
+    async with quick_lab() as lab, Gateway(await lab.start(1)) as gateway:
+        yield gateway
+
+
 BAD_NODES: list[tuple[dict[str, object], str]] = [
     ({"url": "ftp://x", "kind": "iri"}, "url"),
     ({"url": "http://127.0.0.1:1", "kind": "irj"}, "kind"),
@@ -304,42 +309,38 @@ BAD_NODES: list[tuple[dict[str, object], str]] = [
 ]
 
 
-async def test_a_bad_node_is_refused_with_the_key_and_the_fleet_stays_as_it_is() -> None:
-    async with quick_lab() as lab:
-        await lab.start(1)
-        async with Gateway(lab.nodes) as gateway:
-            for document, key in BAD_NODES:
-                answer = await gateway.api("POST", "/api/v1/nodes", document, expect=422)
-                assert key in [fault["key"] for fault in answer["error"]["faults"]], document
-            assert set(await gateway.nodes()) == {"iri-1"}
+@ON_FILE_LOOP
+async def test_a_bad_node_is_refused_with_the_key_and_the_fleet_stays_as_it_is(gateway: Gateway) -> None:
+    for document, key in BAD_NODES:
+        answer = await gateway.api("POST", "/api/v1/nodes", document, expect=422)
+        assert key in [fault["key"] for fault in answer["error"]["faults"]], document
+    assert set(await gateway.nodes()) == {"iri-1"}
 
 
-async def test_commands_explain_what_they_refuse() -> None:
-    async with quick_lab() as lab:
-        await lab.start(1)
-        async with Gateway(lab.nodes) as gateway:
-            url = lab.nodes[0].url
-            cases = [
-                (("nodes", "add", url, "--kind", "iri", "--id", "iri-1"), 7, "iri-1"),
-                (("nodes", "remove", "iri-1"), 5, "nodegate.toml"),
-                (("nodes", "drain", "nobody"), 6, "nobody"),
-                (("nodes", "show", "nobody"), 6, "nobody"),
-                (("nodes", "add", "nonsense", "--kind", "iri"), 3, "url"),
-            ]
-            for arguments, code, words in cases:
-                done = await gateway.cli(*arguments)
-                assert done.code == code, done
-                assert words in done.err
-                assert "Traceback" not in done.err
-            not_nodegate = await run("status", "--admin", url, "--token", "x")
-            assert not_nodegate.code == 8
-            assert url in not_nodegate.err
-            assert set(await gateway.nodes()) == {"iri-1"}
+@ON_FILE_LOOP
+async def test_commands_explain_what_they_refuse(gateway: Gateway) -> None:
+    url = (await gateway.nodes())["iri-1"]["url"]
+    cases = [
+        (("nodes", "add", url, "--kind", "iri", "--id", "iri-1"), 7, "iri-1"),
+        (("nodes", "remove", "iri-1"), 5, "nodegate.toml"),
+        (("nodes", "drain", "nobody"), 6, "nobody"),
+        (("nodes", "show", "nobody"), 6, "nobody"),
+        (("nodes", "add", "nonsense", "--kind", "iri"), 3, "url"),
+    ]
+    for arguments, code, words in cases:
+        done = await gateway.cli(*arguments)
+        assert done.code == code, done
+        assert words in done.err
+        assert "Traceback" not in done.err
+    not_nodegate = await run("status", "--admin", url, "--token", "x")
+    assert not_nodegate.code == 8
+    assert url in not_nodegate.err
+    assert set(await gateway.nodes()) == {"iri-1"}
 
 
-async def test_a_wrong_token_is_reported() -> None:
-    async with Gateway() as gateway:
-        done = await run("status", "--admin", f"http://{gateway.admin}", environ={"NODEGATE_TOKEN": "wrong"})
-        assert done.code == 5
-        assert "token" in done.err
-        assert oct(os.stat(gateway.state / "token").st_mode & 0o777) == "0o600"
+@ON_FILE_LOOP
+async def test_a_wrong_token_is_reported(gateway: Gateway) -> None:
+    done = await run("status", "--admin", f"http://{gateway.admin}", environ={"NODEGATE_TOKEN": "wrong"})
+    assert done.code == 5
+    assert "token" in done.err
+    assert oct(os.stat(gateway.state / "token").st_mode & 0o777) == "0o600"
