@@ -12,7 +12,7 @@ import aiohttp
 from released.corpus import KINDS
 from support import until
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import QUICK, Gateway, quick_lab, run
+from support.gateway import STEADY, Gateway, quick_lab, run
 
 Types = dict[str, dict[str, list[str]]]
 """By command and by path in its document: the types that occur there, apart from null."""
@@ -46,7 +46,7 @@ _JSON_TYPES = {bool: "boolean", int: "number", float: "number", str: "string", l
 
 async def json_types() -> Types:
     """The types of each command that succeeds in this version."""
-    async with quick_lab() as lab, Gateway(toml=QUICK + 'kind = "evm"\n') as gateway:
+    async with quick_lab() as lab, Gateway(toml=STEADY + 'kind = "evm"\n') as gateway:
         (node,) = await lab.start(1, "evm")
         await gateway.api("POST", "/api/v1/nodes", {"id": "n", "url": node.url, "kind": "evm"})
         await gateway.until_serving("n")

@@ -21,7 +21,7 @@ from support.cluster.consulservers import ConsulServers
 from support.cluster.haproxy_peers import reachable_homes, until_learned
 from support.dataplane.policy_rig import BEHIND
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import QUICK, Gateway
+from support.gateway import STEADY, Gateway
 
 pytestmark = pytest.mark.scenario
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.scenario
 def gateway_on(agent: ConsulAgent, name: str) -> Gateway:
     cluster = f'name = "{name}"\naddress = "127.0.0.1"\npeers = "127.0.0.1:{free_port()}"\n'
     registry = f'url = "consul://127.0.0.1:{agent.ports.http}"\n'
-    toml = f'{QUICK}kind = "evm"\n[cluster]\n{cluster}[registry]\n{registry}'
+    toml = f'{STEADY}kind = "evm"\n[cluster]\n{cluster}[registry]\n{registry}'
     return Gateway(toml=toml, policy=f'kind = "evm"\n{BEHIND}', start=False)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -13,9 +13,10 @@ from aiohttp import ClientSession
 
 from nodegate.store.kubernetes.layout import shard_of, shards_below
 from nodegate.store.kubernetes.shard import DATA_KEY
-from support import free_port, until
+from support import until
 from support.clients.keys import outcome
 from support.cluster.consul import ConsulAgent
+from support.cluster.gateways import members, running
 from support.cluster.kubernetes import NAMESPACE, ApiServer, KubernetesCluster
 from support.gateway import QUICK, Gateway
 
@@ -43,19 +44,9 @@ def on_consul(agent: ConsulAgent) -> str:
 @asynccontextmanager
 async def two_gateways(registry: str) -> AsyncIterator[list[Gateway]]:
     """Gateways a and b, which know each other. `registry` is their `[registry]` table."""
-    exchanges = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
-    async with AsyncExitStack() as stack:
-        gateways = []
-        for name, exchange in exchanges.items():
-            cluster = (
-                f'name = "{name}"\naddress = "127.0.0.1"\nexchange = "{exchange}"\nsecret_file = "secret"\n'
-            )
-            toml = f'{QUICK}kind = "evm"\n\n[cluster]\n{cluster}{registry}'
-            toml += "\n[gateway]\nwatchdog_timeout = 3600\n"  # a stopped daemon stays stopped
-            gateway = Gateway(toml=toml, start=False)
-            (gateway.home / "secret").write_text("shared by all\n")
-            gateways.append(await stack.enter_async_context(gateway))
-        await asyncio.gather(*(gateway.start() for gateway in gateways))
+    watchdog = "\n[gateway]\nwatchdog_timeout = 3600\n"  # a stopped daemon stays stopped
+    gateways = members("ab", f'{QUICK}kind = "evm"\n{registry}{watchdog}')
+    async with running(*gateways):
 
         async def both_are_alive() -> bool:
             rows = (await gateways[0].api("GET", "/api/v1/gateways"))["gateways"]

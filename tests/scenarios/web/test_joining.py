@@ -7,8 +7,7 @@ import json
 import re
 import shlex
 import signal
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from tempfile import TemporaryFile
 from typing import Any
@@ -21,9 +20,10 @@ from nodegate.cli.shared.options import DaemonOptions
 from nodegate.host.setup.answers import Answers
 from support import free_port, until
 from support.cluster.consul import ConsulAgent
+from support.cluster.gateways import members, running
 from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.daemon.starting import start
-from support.gateway import QUICK, Gateway, Said, calm_lab, run
+from support.gateway import STEADY, Gateway, Said, calm_lab, run
 from support.manual import Page
 
 pytestmark = pytest.mark.scenario
@@ -38,15 +38,6 @@ BALANCE = {"command": "getBalances", "addresses": ["A" * 81], "threshold": 100}
 def mails() -> Iterator[MailServer]:
     with MailServer() as server:
         yield server
-
-
-@asynccontextmanager
-async def running(*gateways: Gateway) -> AsyncIterator[None]:
-    async with AsyncExitStack() as stack:
-        for gateway in gateways:
-            await stack.enter_async_context(gateway)
-        await asyncio.gather(*(gateway.start() for gateway in gateways))
-        yield
 
 
 @dataclass
@@ -109,17 +100,6 @@ def consul() -> Iterator[ConsulAgent]:
         yield agent
 
 
-def three_gateways(kind: str, consul: ConsulAgent) -> list[Gateway]:
-    exchanges = {name: f"127.0.0.1:{free_port()}" for name in "abc"}
-    gateways = []
-    for name, exchange in exchanges.items():
-        cluster = f'name = "{name}"\naddress = "127.0.0.1"\nexchange = "{exchange}"\nsecret_file = "secret"\n'
-        toml = f'[pools.main]\nkind = "{kind}"\n[cluster]\n{cluster}[registry]\nurl = "{consul.url}"\n[probe]\ntimeout = 5.0\n'
-        gateways.append(Gateway(toml=toml, start=False))
-        (gateways[-1].home / "secret").write_text("shared by all\n")
-    return gateways
-
-
 async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails: MailServer) -> None:
     pool = Pool(Gateway(toml='[pools.main]\nkind = "rebased"\n', start=False), mails)
     async with calm_lab() as lab:
@@ -147,7 +127,9 @@ async def test_the_owner_of_a_restored_node_learns_what_wallets_would_see(mails:
 async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(
     mails: MailServer, consul: ConsulAgent
 ) -> None:
-    gateways = three_gateways("rebased", consul)
+    gateways = members(
+        "abc", f'[pools.main]\nkind = "rebased"\n[registry]\nurl = "{consul.url}"\n[probe]\ntimeout = 5.0\n'
+    )
     pool = Pool(gateways[0], mails)
     volunteer = Gateway(start=False)
     volunteer.config.unlink()
@@ -218,11 +200,11 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(
 
 async def test_all_wallets_are_served_within_each_owners_allowlist_and_capacity(mails: MailServer) -> None:
     closed = 'kind = "iri"\n[methods.getTransactionsToApprove]\ndeny = true\n'
-    pool = Pool(Gateway(toml=f'{QUICK}kind = "iri"\n', start=False), mails)
+    pool = Pool(Gateway(toml=f'{STEADY}kind = "iri"\n', start=False), mails)
     async with calm_lab(walk=0.0) as lab:
         nodes = await lab.start(3)
-        large = Gateway(nodes[:1], start=False)
-        strict, small = (Gateway([node], policy=closed, start=False) for node in nodes[1:])
+        large = Gateway(nodes[:1], toml=STEADY, start=False)
+        strict, small = (Gateway([node], toml=STEADY, policy=closed, start=False) for node in nodes[1:])
         capacities = {large: 1000, strict: 1000, small: 10}
 
         async def join(volunteer: Gateway) -> None:
@@ -268,11 +250,11 @@ async def test_all_wallets_are_served_within_each_owners_allowlist_and_capacity(
 
 
 async def test_a_join_that_fails_leaves_no_key_and_no_registration(mails: MailServer) -> None:
-    pool = Pool(Gateway(toml=f'{QUICK}kind = "hornet"\n', start=False), mails)
+    pool = Pool(Gateway(toml=f'{STEADY}kind = "hornet"\n', start=False), mails)
     async with calm_lab() as lab:
         [node] = await lab.start(1, "hornet")
-        volunteer = Gateway([node], start=False)
-        trusting = Gateway([node], start=False, trusted=True)
+        volunteer = Gateway([node], toml=STEADY, start=False)
+        trusting = Gateway([node], toml=STEADY, start=False, trusted=True)
         closed = f"http://127.0.0.1:{free_port()}"
         async with running(pool.gateway, volunteer, trusting):
             for gateway in (volunteer, trusting):
@@ -310,9 +292,9 @@ async def test_setup_gives_the_pool_a_changed_domain_and_leaves_a_withdrawn_pool
     mails: MailServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(signal, "signal", lambda *_: None)  # only the main thread may call it
-    pool = Pool(Gateway(toml=f'{QUICK}kind = "iri"\n', start=False), mails)
+    pool = Pool(Gateway(toml=f'{STEADY}kind = "iri"\n', start=False), mails)
     async with calm_lab() as lab:
-        volunteer = Gateway(await lab.start(1), start=False)
+        volunteer = Gateway(await lab.start(1), toml=STEADY, start=False)
         options = DaemonOptions(state=volunteer.state)
         answers = Answers(domain="node.example.org", email=OWNER, pool=pool.page)
 
@@ -339,9 +321,9 @@ async def test_setup_gives_the_pool_a_changed_domain_and_leaves_a_withdrawn_pool
 async def test_a_member_moves_and_leaves_from_addresses_that_the_pool_does_not_know(
     mails: MailServer,
 ) -> None:
-    pool = Pool(Gateway(toml=f'{QUICK}kind = "iri"\n', start=False), mails)
+    pool = Pool(Gateway(toml=f'{STEADY}kind = "iri"\n', start=False), mails)
     async with calm_lab() as lab:
-        volunteer = Gateway(await lab.start(1), start=False)
+        volunteer = Gateway(await lab.start(1), toml=STEADY, start=False)
 
         async def move() -> None:
             await volunteer.down()
