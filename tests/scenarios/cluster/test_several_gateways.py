@@ -6,7 +6,7 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,12 +22,13 @@ from support import TEST_TIMEOUT, free_port, until
 from support.clients.dnsquery import addresses, services
 from support.clients.keys import add_key, calls_by_method, outcome
 from support.cluster.consul import ConsulAgent
+from support.cluster.gateways import running
 from support.cluster.haproxy_peers import reachable_homes, until_learned
 from support.dataplane.dataplane_support import Node as DoubleNode
 from support.dataplane.dataplane_support import Request, http
 from support.dataplane.policy_rig import BEHIND
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import UNPROBED, Gateway, Said, ids, quick_lab
+from support.gateway import UNPROBED, Gateway, Said, ids, poll, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -71,7 +72,7 @@ async def gateways(
     names: str = "ab",
     *,
     lab: Lab | None = None,
-    interval: float = 0.25,
+    interval: float = 1.0,
     exchange: bool = False,
     node: Node | None = None,
     tables: str = "",
@@ -82,44 +83,24 @@ async def gateways(
     places = [f"127.0.0.1:{free_port()}" for _ in names]
     registry = json.dumps(consul.url)
     nodes = [node] if node else lab.nodes if lab else ()
-    async with AsyncExitStack() as stack:
-        found = []
-        for name, place in zip(names, places, strict=True):
-            more = f'exchange = "{place}"\n' if exchange else ""
-            toml = SETTINGS.format(
-                registry=registry,
-                name=name,
-                peers=free_port(),
-                more=more,
-                interval=interval,
-                tables=tables,
-                kind=nodes[0].kind if nodes else "iri",
-            )
-            gateway = Gateway(nodes, toml=toml, policy=policy, start=False)
-            await stack.enter_async_context(gateway)
-            found.append(gateway)
-        await asyncio.gather(*map(start, found))
+    found = []
+    for name, place in zip(names, places, strict=True):
+        more = f'exchange = "{place}"\n' if exchange else ""
+        toml = SETTINGS.format(
+            registry=registry,
+            name=name,
+            peers=free_port(),
+            more=more,
+            interval=interval,
+            tables=tables,
+            kind=nodes[0].kind if nodes else "iri",
+        )
+        found.append(Gateway(nodes, toml=toml, policy=policy, start=False))
+    async with running(*found):
         for gateway in found:
             await until_gateways(gateway, set(names))
             await until_joined(gateway, len(names))
         yield found
-
-
-async def start(gateway: Gateway) -> None:
-    """`nodegate up`, with timeouts that suit several gateways on two cores."""
-    await gateway.start(ready=False)
-
-    async def ready() -> bool:
-        assert gateway.alive, gateway.log
-        return await gateway.readyz() == 200
-
-    await until(ready, within=2 * TEST_TIMEOUT, what="the gateway is ready")
-
-
-async def again(gateway: Gateway) -> None:
-    """SIGTERM and a new start."""
-    await gateway.terminate()
-    await start(gateway)
 
 
 async def cluster_of(gateway: Gateway) -> dict[str, Any]:
@@ -190,13 +171,13 @@ async def test_consul_dns_names_the_living_gateways_only(consul: ConsulAgent) ->
         said = await one.cli("gateways")
         assert said.code == 2
         assert "dead" in said.out
-        await start(two)
+        await two.start()
         await until_gateways(one, {"a", "b"})
         consul.deregister("gw-b")
         await until_gateways(two, {"a", "b"})
 
 
-async def test_a_policy_applied_on_one_gateway_is_active_on_all_and_outlives_consul(
+async def test_a_policy_is_active_on_all_gateways_and_they_keep_it_and_their_peers_when_consul_is_gone(
     consul: ConsulAgent, tmp_path: Path
 ) -> None:
     policy = tmp_path / "iri.toml"
@@ -207,7 +188,7 @@ async def test_a_policy_applied_on_one_gateway_is_active_on_all_and_outlives_con
             assert await ask(gateway, UNPROBED) == 200
         assert (await one.cli("policy", "apply", str(policy))).code == 0
         assert await ask(one, UNPROBED) == 403
-        await until(lambda: _is(two, UNPROBED, 403), what="the other gateway has the policy")
+        await poll(lambda: _is(two, UNPROBED, 403), what="the other gateway has the policy")
         rows = await until_gateways(one, {"a", "b"})
         await until(lambda: _agree(one), what="both report the same version")
         # HAProxy obeys a moment before the gateway is sure of it; one that is stopped in between takes it back.
@@ -215,16 +196,24 @@ async def test_a_policy_applied_on_one_gateway_is_active_on_all_and_outlives_con
         assert rows["a"]["fault"] is None
         consul.kill()
         try:
-            await again(two)
+            status = await two.until_fault("list of gateways")
+            assert status["cluster"]["gateways"] == 2
+            await two.restart()
             assert await ask(two, UNPROBED) == 403
+            await two.until_serving(*ids(lab.nodes))
+            assert {row["name"] for row in (await cluster_of(two))["gateways"]} == {"a", "b"}
+            assert "    server a 127.0.0.1:" in (two.state / "haproxy" / "haproxy.cfg").read_text()
+            assert [await ask(gateway, "getNodeInfo") for gateway in (one, two)] == [200, 200]
             refused = await one.cli("policy", "reset", "iri")
             assert refused.code == Unavailable.exit_code
             assert await ask(one, UNPROBED) == 403
         finally:
             consul.start()  # without its data: a dev agent keeps none
+        for gateway in (one, two):
+            await until_gateways(gateway, {"a", "b"})
         assert await ask(one, UNPROBED) == 403
         assert (await until_done(two, "policy", "reset", "iri")).code == 0
-        await until(lambda: _is(one, UNPROBED, 200), what="the shipped policy is back on all")
+        await poll(lambda: _is(one, UNPROBED, 200), what="the shipped policy is back on all")
 
 
 async def until_done(gateway: Gateway, *command: str) -> Said:
@@ -248,26 +237,6 @@ async def _agree(gateway: Gateway) -> bool:
     return len({row["policies"].get("iri") for row in rows}) == 1 and not any(row["differs"] for row in rows)
 
 
-async def test_a_node_added_on_one_serves_through_all_and_an_intent_set_on_one_is_obeyed_by_all(
-    consul: ConsulAgent,
-) -> None:
-    async with a_lab(2) as lab, gateways(consul) as (one, two):
-        for node in lab.nodes:
-            said = await one.cli("nodes", "add", node.url, "--kind", node.kind, "--id", node.id)
-            assert said.code == 0, said
-        for gateway in (one, two):
-            await until_in_step(gateway, {node.id: True for node in lab.nodes})
-            assert await ask(gateway) == 200
-        drained, other = ids(lab.nodes)
-        await two.intend(drained, "drain")
-        for gateway in (one, two):
-            await until_in_step(gateway, {drained: False, other: True})
-            assert await ask(gateway) == 200
-        await one.intend(drained, "serve")
-        for gateway in (one, two):
-            await until_in_step(gateway, {drained: True, other: True})
-
-
 async def test_changes_on_one_gateway_reach_all_including_one_that_was_down(
     consul: ConsulAgent,
     tmp_path: Path,
@@ -281,20 +250,25 @@ async def test_changes_on_one_gateway_reach_all_including_one_that_was_down(
         drained, other = ids(lab.nodes)
         for gateway in (one, two, three):
             await until_in_step(gateway, {drained: True, other: True})
+            assert await ask(gateway) == 200
         await three.interrupt()
         await until_gateways(one, {"a", "b"})
         await two.intend(drained, "drain")
         assert (await two.cli("policy", "apply", str(policy))).code == 0
-        await until(lambda: _is(one, UNPROBED, 403), what="the other gateway has the policy")
-        await start(three)
+        await poll(lambda: _is(one, UNPROBED, 403), what="the other gateway has the policy")
+        await three.start()
         await until_gateways(one, {"a", "b", "c"})
-        for gateway in (one, three):
+        for gateway in (one, two, three):
             await until_in_step(gateway, {drained: False, other: True})
-            await until(lambda g=gateway: _is(g, UNPROBED, 403), what="the policy is active")
+            assert await ask(gateway, "getNodeInfo") == 200
+            await poll(lambda g=gateway: _is(g, UNPROBED, 403), what="the policy is active")
+        await one.intend(drained, "serve")
+        for gateway in (one, two, three):
+            await until_in_step(gateway, {drained: True, other: True})
         assert (await three.cli("policy", "reset", "iri")).code == 0
         assert (await three.cli("clients", "ban", "127.0.0.1", "--for", "1h")).code == 0
         for gateway in (one, two, three):
-            await until(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban holds")
+            await poll(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban holds")
         await until_done(one, "gateways")
 
 
@@ -337,17 +311,17 @@ async def test_a_ban_holds_on_all_gateways_and_comes_back_after_a_restart_of_all
             assert await ask(gateway) == 200
         assert (await one.cli("clients", "ban", "127.0.0.1", "--for", "1h")).code == 0
         for gateway in (one, two):
-            await until(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban holds")
+            await poll(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban holds")
         for gateway in (one, two):
             await gateway.down()
         for gateway in (one, two):
-            await start(gateway)
+            await gateway.start()
         for gateway in (one, two):
             await gateway.until_serving(*ids(lab.nodes))
-            await until(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban is back")
+            await poll(lambda g=gateway: _is(g, UNPROBED, 429), what="the ban is back")
         assert (await two.cli("clients", "unban", "127.0.0.1")).code == 0
         for gateway in (one, two):
-            await until(lambda g=gateway: _is(g, UNPROBED, 200), what="the ban is lifted")
+            await poll(lambda g=gateway: _is(g, UNPROBED, 200), what="the ban is lifted")
 
 
 BUDGET = """
@@ -382,26 +356,6 @@ async def test_a_budget_counts_a_clients_requests_across_all_gateways(
         for gateway in (one, two):
             rows[gateway] = (await gateway.api("GET", "/api/v1/clients"))["clients"]
             assert [row["client"] for row in rows[gateway]] == ["127.0.0.1"]
-
-
-async def test_gateways_go_on_with_whom_they_knew_when_consul_is_gone(consul: ConsulAgent) -> None:
-    async with a_lab(1) as lab, gateways(consul, lab=lab) as (one, two):
-        await one.until_serving(*ids(lab.nodes))
-        config = one.state / "haproxy" / "haproxy.cfg"
-        consul.kill()
-        try:
-            status = await one.until_fault("list of gateways")
-            assert status["cluster"]["gateways"] == 2
-            await again(one)
-            await one.until_serving(*ids(lab.nodes))
-            assert {row["name"] for row in (await cluster_of(one))["gateways"]} == {"a", "b"}
-            assert "    server b 127.0.0.1:" in config.read_text()
-            assert await ask(one) == 200
-            assert await ask(two) == 200
-        finally:
-            consul.start()
-        await until_gateways(one, {"a", "b"})
-        await until_gateways(two, {"a", "b"})
 
 
 async def test_gateways_share_the_probing_and_notice_a_dead_node_no_later(consul: ConsulAgent) -> None:
@@ -468,11 +422,11 @@ async def test_a_client_behind_a_proxy_is_banned_on_all_gateways_until_an_operat
         assert hops == {None, "203.0.113.5"}  # probes name no client
         await three[0].api("POST", "/api/v1/bans", {"client": "203.0.113.5", "seconds": 600})
         for gateway in three:
-            await until(lambda g=gateway: _refuses(g, "203.0.113.5"), what="the client is refused")
+            await poll(lambda g=gateway: _refuses(g, "203.0.113.5"), what="the client is refused")
             assert await rule_for(gateway, "203.0.113.6") is None
         assert (await three[1].cli("clients", "unban", "203.0.113.5")).code == 0
         for gateway in three:
-            await until(lambda g=gateway: _serves(g, "203.0.113.5"), what="the client is served again")
+            await poll(lambda g=gateway: _serves(g, "203.0.113.5"), what="the client is served again")
     await upstream.stop()
 
 
@@ -504,24 +458,24 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(consul
             async def all_say(rule: str, body: object) -> bool:
                 return {await outcome(session, f"{each.url}/{secret}", body) for each in found} == {rule}
 
-            await until(lambda: all_say("method-unknown", rpc("nothing")), what="all know the key")
+            await poll(lambda: all_say("method-unknown", rpc("nothing")), what="all know the key")
             await b.kill()
             calls = [outcome(session, f"{each.url}/{secret}") for each in found for _ in range(100)]
             assert set(await asyncio.gather(*calls)) == {""}
-            await start(b)
+            await b.start()
 
             async def all_have_the_sum() -> bool:
                 return [await calls_by_method(each) for each in found] == [{NONCE["method"]: 300}] * 3
 
-            await until(all_have_the_sum, what="all have the cluster's usage")
+            await until(all_have_the_sum, every=1.0, what="all have the cluster's usage")
             # The guards get the sum a moment later. At this pace, no gateway reaches the quota by its own calls.
             await until(lambda: all_say("key-quota-month", NONCE), every=1.0, what="all enforce the quota")
             await c.api("PATCH", "/api/v1/keys/acme", {"calls_per_month": None})
-            await until(lambda: all_say("", NONCE), what="the key may open WebSockets again")
+            await poll(lambda: all_say("", NONCE), what="the key may open WebSockets again")
             async with session.ws_connect(f"{a.url}/{secret}") as socket:
                 await c.api("DELETE", "/api/v1/keys/acme")
                 assert "key-revoked" in (await socket.receive(TEST_TIMEOUT)).extra
-            await until(lambda: all_say("key-revoked", NONCE), what="all refuse the key")
+            await poll(lambda: all_say("key-revoked", NONCE), what="all refuse the key")
 
 
 async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_rolled_back(
