@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import shutil
 import ssl
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from itertools import count
 from pathlib import Path
@@ -20,7 +21,7 @@ from support.certificates import Authority
 from support.clients.keys import add_key, outcome
 from support.daemon.starting import Started, start
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import QUICK, TRUSTING, Gateway, quick_lab
+from support.gateway import POLL_INTERVAL, STEADY, TRUSTING, Gateway, processes_with, quick_lab
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
 
@@ -118,7 +119,7 @@ class Furnished:
             assert service.returncode is None, "HAProxy does not start"
             return await self.outcome(self.gateway.url) != "unreachable"
 
-        await until(listens, what="HAProxy listens")
+        await until(listens, what="HAProxy listens", every=POLL_INTERVAL)
 
     async def start(self) -> None:
         if self.as_service:
@@ -129,11 +130,9 @@ class Furnished:
         """Kill all of the gateway's processes, as a power cut does."""
         if self.gateway.alive:
             await self.gateway.kill()
-        for process in psutil.process_iter():
+        for process in processes_with(f"\0{self.gateway.state}/"):
             with suppress(psutil.Error):
-                words = process.cmdline()
-                is_other_program = _GROWING_FILE in words or _READER in words
-                if any(word.startswith(f"{self.gateway.state}/") for word in words) and not is_other_program:
+                if {_GROWING_FILE, _READER}.isdisjoint(process.cmdline()):
                     process.kill()
         self.gateway.kill_haproxy()
         if self._service is not None:
@@ -142,6 +141,17 @@ class Furnished:
     async def stop(self) -> None:
         assert await self.gateway.interrupt() == 0
         await self.crash()  # what is a service's to stop
+
+    def save_state(self) -> Callable[[], None]:
+        """Copy the state directory of the stopped gateway. Returns a function that puts the copy back."""
+        state, copy = self.gateway.state, self.gateway.home / "saved"
+        subprocess.run(["cp", "-a", state, copy], check=True)
+
+        def restore() -> None:
+            shutil.rmtree(state)
+            subprocess.run(["cp", "-a", copy, state], check=True)
+
+        return restore
 
     async def outcome(self, url: str, body: object = NONCE) -> str:
         try:
@@ -157,7 +167,7 @@ class Furnished:
             calls = (NONCE, rpc("eth_getBlockByNumber", "0x1", False), rpc("eth_newBlockFilter"))
             return not any([await self.outcome(url, call) for call in calls])
 
-        await until(is_served, what=f"the key {key} is served")
+        await until(is_served, what=f"the key {key} is served", every=POLL_INTERVAL)
         async with self.session.ws_connect(url) as socket:
             await socket.send_json(rpc("eth_subscribe", "newHeads"))
             assert "result" in await socket.receive_json()
@@ -183,7 +193,7 @@ async def furnished(
         (gateway.home / "tls.pem").write_text(authority.issue("localhost"))
         gateway.config.write_text(
             f'[gateway]\nlisten = ["{gateway.listen}"]\ntls_certificate = "tls.pem"\nkey_required = true\n'
-            f'start_haproxy = {str(not as_service).lower()}\n{QUICK}kind = "evm"\n'
+            f'start_haproxy = {str(not as_service).lower()}\n{STEADY}kind = "evm"\n'
         )
         rig = Furnished(gateway, session, as_service=as_service)
         with small_disk(gateway.state, ext4=disk == "ext4") if disk else nullcontext():

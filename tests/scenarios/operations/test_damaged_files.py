@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from fnmatch import fnmatch
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from support import until
 from support.disks import Furnished, furnished
+from support.gateway import Gateway
 
 pytestmark = pytest.mark.scenario
 
@@ -21,6 +23,8 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
     "zero-filled": lambda content: bytes(len(content)),
     "garbage": lambda content: random.Random(1).randbytes(max(len(content), 64)),
 }
+
+DATABASE_DAMAGES = ("empty", "truncated", "zero-filled", "garbage")
 
 DERIVED = (
     "admin",
@@ -82,6 +86,7 @@ def files(state: Path, *patterns: str) -> list[Path]:
 
 def damage(paths: list[Path], how: str) -> dict[Path, bytes]:
     """Returns the new contents."""
+    print(f"damage: {how}")
     contents = {path: DAMAGES[how](path.read_bytes()) for path in paths}
     for path, content in contents.items():
         path.write_bytes(content)
@@ -103,21 +108,33 @@ async def test_the_tables_have_every_file() -> None:
         assert files(state, "*") == files(state, *DERIVED, *MAPPED, *EXPENDABLE, *PRIMARY)
 
 
-@pytest.mark.parametrize("as_service", [False, True], ids=["child", "service"])
-@pytest.mark.parametrize("how", DAMAGES)
-async def test_files_that_hold_no_primary_data_are_rebuilt_at_a_start(how: str, *, as_service: bool) -> None:
+@pytest.mark.parametrize(
+    ("as_service", "damages"),
+    # Both ways of starting HAProxy repair its files with the same code, but only a service runs before the daemon does.
+    [
+        pytest.param(True, DAMAGES, id="service"),
+        pytest.param(False, ("last lines lost", "garbage"), id="child"),
+    ],
+)
+async def test_files_that_hold_no_primary_data_are_rebuilt_at_a_start(
+    damages: Iterable[str], *, as_service: bool
+) -> None:
+    # A damaged configuration is replaced together with its maps, which would hide their damage.
+    groups = (("haproxy/maps/*", "haproxy/api-keys"), (*DERIVED, *MAPPED, *EXPENDABLE))
     async with furnished(as_service=as_service) as rig:
         gateway = rig.gateway
         await gateway.api("DELETE", "/api/v1/keys/key-2")
-        # A damaged configuration is replaced together with its maps, which would hide their damage.
-        for patterns in (("haproxy/maps/*", "haproxy/api-keys"), (*DERIVED, *MAPPED, *EXPENDABLE)):
-            await rig.crash()
+        await rig.crash()
+        restore = rig.save_state()
+        for how, patterns in product(damages, groups):
+            restore()
             damage(files(gateway.state, *patterns), how)
             if as_service:
                 await rig.start_haproxy()
                 assert await rig.outcome(gateway.url), "nobody is served without a key meanwhile"
             await gateway.start()
             await works_as_before(rig)
+            await rig.crash()
 
 
 @pytest.mark.parametrize("how", DAMAGES)
@@ -141,28 +158,31 @@ async def test_a_running_gateway_rebuilds_files_before_they_are_needed(how: str)
         await works_as_before(rig)
 
 
-@pytest.mark.parametrize("how", ["empty", "truncated", "zero-filled", "garbage"])
-async def test_primary_data_that_was_damaged_during_a_stop_is_reported_and_kept(how: str) -> None:
+async def test_primary_data_that_was_damaged_during_a_stop_is_reported_and_kept() -> None:
     async with furnished() as rig:
         gateway = rig.gateway
         await until((gateway.state / "key-usage.db").exists, what="the first usage is stored")
         await rig.stop()
         names = PRIMARY.keys() - {"registry.db", "token", "metrics-token"}  # they prevent a start
-        damaged = damage([gateway.state / name for name in names], how)
-        await gateway.start()
-        for name in names:
-            await gateway.until_fault(PRIMARY[name])
-        for path, content in damaged.items():
-            assert content in {each.read_bytes() for each in path.parent.glob(f"{path.name}*")}, path
-        assert await rig.outcome(rig.urls["key-1"]) != "", (
-            "the shipped policy would lack the operator's rules"
-        )
-        assert (await gateway.cli("policy", "trust", "192.0.2.1", "--kind", "evm")).code == 7
-        await gateway.api("PUT", "/api/v1/policies/evm", {"toml": 'kind = "evm"\n'})
-        await rig.until_served("key-1")
+        restore = rig.save_state()
+        for how in DATABASE_DAMAGES:
+            restore()
+            damaged = damage([gateway.state / name for name in names], how)
+            await gateway.start()
+            for name in names:
+                await gateway.until_fault(PRIMARY[name])
+            for path, content in damaged.items():
+                assert content in {each.read_bytes() for each in path.parent.glob(f"{path.name}*")}, path
+            assert await rig.outcome(rig.urls["key-1"]) != "", (
+                "the shipped policy would lack the operator's rules"
+            )
+            assert (await gateway.cli("policy", "trust", "192.0.2.1", "--kind", "evm")).code == 7
+            await gateway.api("PUT", "/api/v1/policies/evm", {"toml": 'kind = "evm"\n'})
+            await rig.until_served("key-1")
+            await rig.crash()
 
 
-@pytest.mark.parametrize("how", ["empty", "truncated", "zero-filled", "garbage"])
+@pytest.mark.parametrize("how", DATABASE_DAMAGES)
 async def test_a_running_gateway_reports_damaged_nodes_and_keys_and_keeps_serving(how: str) -> None:
     async with furnished() as rig:
         gateway = rig.gateway
@@ -175,8 +195,7 @@ async def test_a_running_gateway_reports_damaged_nodes_and_keys_and_keeps_servin
 
 
 async def test_a_zero_filled_token_is_reported_and_replaced_at_the_next_start() -> None:
-    async with furnished() as rig:
-        gateway = rig.gateway
+    async with Gateway() as gateway:
         damage([gateway.state / "metrics-token"], "zero-filled")
         await gateway.until_fault("metrics-token is damaged")
         assert "--metrics --new" in (await gateway.cli("token", "--metrics")).err

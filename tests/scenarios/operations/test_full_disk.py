@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from pathlib import Path
 
-import aiohttp
 import pytest
 
 from nodegate.base.files import reserve
@@ -31,12 +30,7 @@ pytestmark = [pytest.mark.scenario, needs_root]
 
 async def metric(gateway: Gateway, name: str) -> float:
     """The value of a metric without labels."""
-    headers = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
-    async with (
-        aiohttp.ClientSession(headers=headers) as session,
-        session.get(f"http://{gateway.admin}/metrics") as response,
-    ):
-        text = await response.text()
+    text = await gateway.metrics()
     return next(float(line.split()[1]) for line in text.splitlines() if line.startswith(f"{name} "))
 
 
@@ -90,10 +84,9 @@ async def test_a_full_disk_loses_only_whole_log_lines_causes_no_restart_and_is_r
 @pytest.mark.parametrize(
     ("disk", "lacking", "as_service"),
     [
-        ("tmpfs", "space", False),
+        # Each pair of values occurs once.
         ("tmpfs", "space", True),
         ("tmpfs", "inodes", False),
-        ("tmpfs", "inodes", True),
         ("ext4", "space", False),
         ("ext4", "inodes", True),
     ],
@@ -135,7 +128,9 @@ async def test_on_a_full_disk_a_gateway_restarts_and_keeps_revocations_drains_an
 
         shutil.rmtree(node)
         spares = gateway.state / reserve.FOLDER / "inodes"
-        await until(lambda: len(os.listdir(spares)) == reserve.SPARE_INODES, what="the reserve is restored")
+        await until(
+            lambda: len(os.listdir(spares)) == reserve.SPARE_INODES, what="the reserve is restored", every=0.2
+        )
         await gateway.until_status(lambda status: "is full" not in str(status["faults"]), "has room again")
 
 
