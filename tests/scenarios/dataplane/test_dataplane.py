@@ -48,12 +48,26 @@ from support.dataplane.dataplane_support import (
     resting,
     server,
 )
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
 pytestmark = pytest.mark.scenario
 
 
+@per_file
+async def shared() -> AsyncIterator[Rig]:
+    async with Rig() as rig:
+        yield rig
+
+
+@per_case
+async def rig(shared: Rig) -> AsyncIterator[Rig]:
+    async with shared.case() as case:
+        yield case
+
+
 @pytest.fixture
-async def rig() -> AsyncIterator[Rig]:
+async def own_rig() -> AsyncIterator[Rig]:
+    """For a test that changes more than the servers."""
     async with Rig() as rig:
         yield rig
 
@@ -74,6 +88,7 @@ async def test_a_pool_without_nodes_returns_503_in_the_format_of_its_kind() -> N
     assert "pool evm" in evm.json["error"]["message"]
 
 
+@ON_FILE_LOOP
 async def test_a_node_serves_as_soon_as_it_is_added_and_is_named_in_the_response(rig: Rig) -> None:
     node = await rig.node("node-1", lambda _: http(headers="X-Nodegate-Node: forged\r\n"))
     await rig.add(server(node))
@@ -83,8 +98,8 @@ async def test_a_node_serves_as_soon_as_it_is_added_and_is_named_in_the_response
     assert len(node.requests) == 1
 
 
-async def test_haproxy_reports_a_server_as_it_was_added(rig: Rig) -> None:
-    node = await rig.node("n")
+async def test_haproxy_reports_a_server_as_it_was_added(own_rig: Rig) -> None:
+    node = await own_rig.node("n")
     ready = server(node, weight=7, maxconn=3)
     others = (
         server(node, name="tls", tls=True, sni="node.example", state=ServerState.DRAIN),
@@ -92,15 +107,16 @@ async def test_haproxy_reports_a_server_as_it_was_added(rig: Rig) -> None:
         server(node, name="v6", address="::1", state=ServerState.MAINT),
         server(node, name="rewritten", rewritten=True),
     )
-    await rig.add(ready, *others)
-    running = (await rig.driver.running()).routing
+    await own_rig.add(ready, *others)
+    running = (await own_rig.driver.running()).routing
     for item in (ready, *others):
         seen = running.servers[item.backend, item.name]
         assert replace(seen, marked_down=False) == item
-    assert running.config_hash == rig.shape.config_hash
-    assert running.maps == {**rig.shape.maps, SECRETS: {}}
+    assert running.config_hash == own_rig.shape.config_hash
+    assert running.maps == {**own_rig.shape.maps, SECRETS: {}}
 
 
+@ON_FILE_LOOP
 async def test_every_change_of_a_server_is_seen_in_haproxy(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -121,20 +137,20 @@ async def test_every_change_of_a_server_is_seen_in_haproxy(rig: Rig) -> None:
     assert (len(one.requests), len(two.requests)) == (0, 1)
 
 
-async def test_a_server_is_deleted_two_seconds_after_its_last_failed_connection(rig: Rig) -> None:
-    gone = await rig.node("gone")
+async def test_a_server_is_deleted_two_seconds_after_its_last_failed_connection(own_rig: Rig) -> None:
+    gone = await own_rig.node("gone")
     await gone.stop()
-    await rig.add(server(gone))
-    async with rig.client() as client:
+    await own_rig.add(server(gone))
+    async with own_rig.client() as client:
         assert (await client.send("POST", "/", call("getNodeInfo"))).status == 503
     since = asyncio.get_running_loop().time()
 
     async def deleted() -> bool:
-        assert await rig.do(ChangeKind.DELETE, server(gone)) == ()
-        return await rig.names() == set()
+        assert await own_rig.do(ChangeKind.DELETE, server(gone)) == ()
+        return await own_rig.names() == set()
 
     assert not await deleted()
-    assert (await rig.server("gone")).state is ServerState.MAINT
+    assert (await own_rig.server("gone")).state is ServerState.MAINT
     await until(deleted, what="it is deleted")
     assert asyncio.get_running_loop().time() - since >= server_changes.DELETE_DELAY
 
@@ -157,6 +173,7 @@ async def test_a_busy_client_leaves_the_backups_once_usual_servers_are_back_howe
         assert not stream.failed
 
 
+@ON_FILE_LOOP
 async def test_draining_lets_the_request_in_flight_finish_and_takes_no_new_one(rig: Rig) -> None:
     old = await rig.node("old")
     new = await rig.node("new")
@@ -183,6 +200,7 @@ async def test_draining_lets_the_request_in_flight_finish_and_takes_no_new_one(r
     assert await rig.names() == {"new"}
 
 
+@ON_FILE_LOOP
 async def test_maintenance_takes_a_server_out(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -213,6 +231,7 @@ async def test_every_balance_takes_servers_at_run_time(balance: str) -> None:
     assert len(seen) == (1 if balance in {"source", "first"} else 3)
 
 
+@ON_FILE_LOOP
 async def test_a_refusal_names_the_server_and_the_other_changes_are_done(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -221,41 +240,42 @@ async def test_a_refusal_names_the_server_and_the_other_changes_are_done(rig: Ri
     assert await rig.names() == {"n", "other"}
 
 
-async def test_servers_can_be_added_after_others_were_deleted_and_after_a_reload(rig: Rig) -> None:
-    nodes = [server(await rig.node(f"n{place}")) for place in range(5)]
-    await rig.add(nodes[0], nodes[1])
-    await rig.driver.running()
-    await rig.add(nodes[2])
-    assert await rig.do(ChangeKind.DELETE, nodes[1]) == ()
-    await rig.add(nodes[1], nodes[3])
-    assert await rig.reload() == ()
-    await rig.add(nodes[4])
-    assert await rig.names() == {item.name for item in nodes}
-    assert await rig.do(ChangeKind.DELETE, nodes[4]) == ()
-    await rig.add(nodes[4])
-    assert await rig.names() == {item.name for item in nodes}
+async def test_servers_can_be_added_after_others_were_deleted_and_after_a_reload(own_rig: Rig) -> None:
+    nodes = [server(await own_rig.node(f"n{place}")) for place in range(5)]
+    await own_rig.add(nodes[0], nodes[1])
+    await own_rig.driver.running()
+    await own_rig.add(nodes[2])
+    assert await own_rig.do(ChangeKind.DELETE, nodes[1]) == ()
+    await own_rig.add(nodes[1], nodes[3])
+    assert await own_rig.reload() == ()
+    await own_rig.add(nodes[4])
+    assert await own_rig.names() == {item.name for item in nodes}
+    assert await own_rig.do(ChangeKind.DELETE, nodes[4]) == ()
+    await own_rig.add(nodes[4])
+    assert await own_rig.names() == {item.name for item in nodes}
 
 
 async def test_servers_that_take_too_long_to_add_are_left_to_the_next_reconciliation(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
+    own_rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = await rig.node("n")
-    await rig.add(server(node))
+    node = await own_rig.node("n")
+    await own_rig.add(server(node))
     monkeypatch.setattr(server_changes, "BATCH_SIZE", 2)
     monkeypatch.setattr(server_changes, "ADD_BUDGET", -1.0)
     adds = [Change(kind=ChangeKind.ADD, why="test", server=server(node, name=f"n{n}")) for n in range(5)]
     weight = Change(kind=ChangeKind.SET_WEIGHT, why="test", server=server(node, weight=3))
-    assert await rig.apply([*adds, weight]) == ()
-    assert await rig.names() == {"n"}
-    assert (await rig.server("n")).weight == 3
+    assert await own_rig.apply([*adds, weight]) == ()
+    assert await own_rig.names() == {"n"}
+    assert (await own_rig.server("n")).weight == 3
     monkeypatch.setattr(server_changes, "ADD_BUDGET", 60.0)
-    assert await rig.apply(adds) == ()
-    assert await rig.names() == {"n", "n0", "n1", "n2", "n3", "n4"}
+    assert await own_rig.apply(adds) == ()
+    assert await own_rig.names() == {"n", "n0", "n1", "n2", "n3", "n4"}
 
 
 # ---- failing nodes -------------------------------------------------------------------------------------
 
 
+@ON_FILE_LOOP
 async def test_the_first_refused_connection_takes_a_node_out_and_no_client_notices(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -270,6 +290,7 @@ async def test_the_first_refused_connection_takes_a_node_out_and_no_client_notic
     assert running.traffic["pool_main", "one"].errors == 1
 
 
+@ON_FILE_LOOP
 async def test_haproxy_brings_a_node_back_by_itself(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -288,6 +309,7 @@ async def test_haproxy_brings_a_node_back_by_itself(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("fault", [None, http(status=502), http(status=503), b"garbage\r\n\r\n"])
+@ON_FILE_LOOP
 async def test_an_idempotent_call_is_sent_to_another_node(rig: Rig, fault: bytes | None) -> None:
     bad = await rig.node("bad", lambda _: fault)
     good = await rig.node("good")
@@ -311,6 +333,7 @@ async def test_an_idempotent_call_is_sent_to_another_node(rig: Rig, fault: bytes
         b'{"outer": {"command": "getNodeInfo"}}',
     ],
 )
+@ON_FILE_LOOP
 async def test_a_non_idempotent_request_reaches_only_one_node(rig: Rig, body: bytes) -> None:
     bad = await rig.node("bad", lambda _: http(status=503))
     good = await rig.node("good")
@@ -321,6 +344,7 @@ async def test_a_non_idempotent_request_reaches_only_one_node(rig: Rig, body: by
     assert len(bad.requests) + len(good.requests) == 6
 
 
+@ON_FILE_LOOP
 async def test_a_nodes_500_is_returned_to_the_client_without_a_retry(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -348,6 +372,7 @@ async def test_a_call_that_takes_too_long_is_given_to_one_node_only(command: str
         assert sum(len(node.requests) for node in nodes) == 1
 
 
+@ON_FILE_LOOP
 async def test_a_nodes_own_504_is_returned_to_the_client_without_a_retry(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
@@ -359,6 +384,7 @@ async def test_a_nodes_own_504_is_returned_to_the_client_without_a_retry(rig: Ri
     assert len(one.requests) + len(two.requests) == 1
 
 
+@ON_FILE_LOOP
 async def test_large_bodies_pass_whole(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -385,6 +411,7 @@ async def test_requests_queue_for_a_saturated_node_and_then_get_503() -> None:
 # ---- what clients may and may not do -------------------------------------------------------------------
 
 
+@ON_FILE_LOOP
 async def test_clients_cannot_forge_who_they_are(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -419,6 +446,7 @@ async def test_clients_cannot_forge_who_they_are(rig: Rig) -> None:
     ],
 )
 @pytest.mark.parametrize("more", [{}, WEBSOCKET])
+@ON_FILE_LOOP
 async def test_nodes_get_all_cookies_but_those_of_nodegates_own_pages(
     rig: Rig, sent: str, seen: str | None, more: dict[str, str]
 ) -> None:
@@ -429,6 +457,7 @@ async def test_nodes_get_all_cookies_but_those_of_nodegates_own_pages(
     assert node.requests[0].headers.get("cookie") == seen
 
 
+@ON_FILE_LOOP
 async def test_no_node_gives_clients_a_cookie_of_nodegates_own_pages(rig: Rig) -> None:
     cookies = ("a=nodegate_", "nodegate_9700=forged; Path=/", "lang=de", "= nodegate_owner=forged")
     node = await rig.node("n", lambda _: http(headers="".join(f"Set-Cookie: {one}\r\n" for one in cookies)))
@@ -437,6 +466,7 @@ async def test_no_node_gives_clients_a_cookie_of_nodegates_own_pages(rig: Rig) -
         assert [one for one in response.headers.getall("Set-Cookie") if one] == ["a=nodegate_", "lang=de"]
 
 
+@ON_FILE_LOOP
 async def test_a_nodes_keep_alive_header_is_not_forwarded(rig: Rig) -> None:
     node = await rig.node("n", lambda _: http(headers="Keep-Alive: timeout=500, max=100\r\nX-Kept: yes\r\n"))
     await rig.add(server(node))
@@ -532,13 +562,14 @@ async def test_no_pool_is_a_404_and_a_route_can_be_added_without_a_reload() -> N
         assert (running.pid, running.routing.maps["routes"]) == (before, entries)
 
 
-async def test_a_map_of_many_entries_is_replaced_in_one_step(rig: Rig) -> None:
+async def test_a_map_of_many_entries_is_replaced_in_one_step(own_rig: Rig) -> None:
     entries = {f"main/method{number}": "idempotent" for number in range(3000)}
     change = Change(kind=ChangeKind.SET_MAP, why="test", map_name="methods", entries=entries)
-    assert await rig.apply([change]) == ()
-    assert (await rig.driver.running()).routing.maps["methods"] == entries
+    assert await own_rig.apply([change]) == ()
+    assert (await own_rig.driver.running()).routing.maps["methods"] == entries
 
 
+@ON_FILE_LOOP
 async def test_websockets_pass_and_other_upgrades_do_not(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -565,6 +596,7 @@ async def test_a_pool_can_refuse_websockets() -> None:
 
 
 @pytest.mark.parametrize("method", ["CONNECT", "TRACE"])
+@ON_FILE_LOOP
 async def test_methods_that_belong_to_proxies_are_refused(rig: Rig, method: str) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -574,6 +606,7 @@ async def test_methods_that_belong_to_proxies_are_refused(rig: Rig, method: str)
     assert node.requests == []
 
 
+@ON_FILE_LOOP
 async def test_an_unused_connection_is_not_logged_as_a_bad_request(rig: Rig) -> None:
     async with rig.client():
         pass
@@ -616,6 +649,7 @@ async def h2_status(reader: asyncio.StreamReader) -> bytes:
                 return block[1:2] if block[0] & 0xE0 == 0x20 else block[:1]
 
 
+@ON_FILE_LOOP
 async def test_http2_without_tls_is_spoken_by_prior_knowledge(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -713,12 +747,12 @@ async def test_a_tls_node_serves_only_with_the_expected_name_and_ca(
             assert (await client.send()).headers["x-nodegate-node"] == "unverified"
 
 
-async def test_an_https_node_that_cannot_be_verified_is_refused_with_a_clear_error(rig: Rig) -> None:
-    node = await rig.node("n")
-    (refusal,) = await rig.do(ChangeKind.ADD, server(node, tls=True))
+async def test_an_https_node_that_cannot_be_verified_is_refused_with_a_clear_error(own_rig: Rig) -> None:
+    node = await own_rig.node("n")
+    (refusal,) = await own_rig.do(ChangeKind.ADD, server(node, tls=True))
     assert "tls_verify = false" in refusal
-    assert await rig.reload() == ()  # and it does not spoil the configuration file
-    assert await rig.names() == set()
+    assert await own_rig.reload() == ()  # and it does not spoil the configuration file
+    assert await own_rig.names() == set()
 
 
 def _first_block(pem: str) -> str:
@@ -729,6 +763,7 @@ def _first_block(pem: str) -> str:
 # ---- reload, death and adoption ------------------------------------------------------------------------
 
 
+@ON_FILE_LOOP
 async def test_changes_under_load_cost_no_request(rig: Rig) -> None:
     nodes = [await rig.node(f"n{number}") for number in range(4)]
     await rig.add(server(nodes[0]))
@@ -749,88 +784,93 @@ async def _gone(rig: Rig, node: Any) -> bool:
     return await rig.do(ChangeKind.DELETE, server(node)) == ()
 
 
-async def test_a_reload_keeps_servers_and_states_and_costs_no_request(rig: Rig) -> None:
-    one, two, three = [await rig.node(name) for name in ("one", "two", "three")]
-    await rig.add(server(one, weight=3, maxconn=50), server(two), server(three))
-    await rig.do(ChangeKind.SET_STATE, resting(server(three)))
-    before = await rig.driver.running()
-    async with Stream(rig, connections=8) as stream:
+async def test_a_reload_keeps_servers_and_states_and_costs_no_request(own_rig: Rig) -> None:
+    one, two, three = [await own_rig.node(name) for name in ("one", "two", "three")]
+    await own_rig.add(server(one, weight=3, maxconn=50), server(two), server(three))
+    await own_rig.do(ChangeKind.SET_STATE, resting(server(three)))
+    before = await own_rig.driver.running()
+    async with Stream(own_rig, connections=8) as stream:
         for _ in range(3):
-            assert await rig.reload() == ()
+            assert await own_rig.reload() == ()
             await stream.more(100)
     assert stream.failed == []
-    after = await rig.driver.running()
+    after = await own_rig.driver.running()
     assert after.pid != before.pid
     still = {key: replace(item, sessions=0) for key, item in after.routing.servers.items()}
     assert still == before.routing.servers
 
 
-async def test_a_server_that_was_in_maintenance_during_a_reload_can_be_made_ready(rig: Rig) -> None:
-    node = await rig.node("n")
-    await rig.add(server(node))
-    await rig.do(ChangeKind.SET_STATE, resting(server(node)))
-    assert await rig.reload() == ()
-    await rig.do(ChangeKind.SET_STATE, server(node))
-    (found,) = (await rig.driver.running()).routing.servers.values()
+async def test_a_server_that_was_in_maintenance_during_a_reload_can_be_made_ready(own_rig: Rig) -> None:
+    node = await own_rig.node("n")
+    await own_rig.add(server(node))
+    await own_rig.do(ChangeKind.SET_STATE, resting(server(node)))
+    assert await own_rig.reload() == ()
+    await own_rig.do(ChangeKind.SET_STATE, server(node))
+    (found,) = (await own_rig.driver.running()).routing.servers.values()
     assert found.state is ServerState.READY
-    async with rig.client() as client:
+    async with own_rig.client() as client:
         assert (await client.send()).status == 200
 
 
-async def test_a_new_pool_needs_a_reload_and_gets_one(rig: Rig) -> None:
-    shape = rig.driver.static_config(["main", "late"], {"main": IRI})
-    assert shape.config_hash != (await rig.driver.running()).routing.config_hash
-    assert await rig.reload(shape) == ()
-    running = (await rig.driver.running()).routing
+async def test_a_new_pool_needs_a_reload_and_gets_one(own_rig: Rig) -> None:
+    shape = own_rig.driver.static_config(["main", "late"], {"main": IRI})
+    assert shape.config_hash != (await own_rig.driver.running()).routing.config_hash
+    assert await own_rig.reload(shape) == ()
+    running = (await own_rig.driver.running()).routing
     assert (running.config_hash, running.maps) == (shape.config_hash, {**shape.maps, SECRETS: {}})
-    node = await rig.node("n")
-    await rig.add(server(node, "late"))
-    async with rig.client() as client:
+    node = await own_rig.node("n")
+    await own_rig.add(server(node, "late"))
+    async with own_rig.client() as client:
         assert (await client.send(path="/late")).status == 200
 
 
-async def test_a_reload_that_haproxy_refuses_leaves_everything_as_it_was(rig: Rig) -> None:
-    node = await rig.node("n")
-    later = await rig.node("later")
-    await rig.add(server(node))
-    before = await rig.driver.running()
-    files = _files(rig)
-    with_bad_ca = rig.state / "not-a-ca.pem"
+async def test_a_reload_that_haproxy_refuses_leaves_everything_as_it_was(own_rig: Rig) -> None:
+    node = await own_rig.node("n")
+    later = await own_rig.node("later")
+    await own_rig.add(server(node))
+    before = await own_rig.driver.running()
+    files = _files(own_rig)
+    with_bad_ca = own_rig.state / "not-a-ca.pem"
     with_bad_ca.write_text("nonsense")
-    rig.settings = Settings.model_validate(
-        {"gateway": {"listen": [f"127.0.0.1:{rig.port}"]}, "pools": {"main": {"tls_ca": str(with_bad_ca)}}}
+    own_rig.settings = Settings.model_validate(
+        {
+            "gateway": {"listen": [f"127.0.0.1:{own_rig.port}"]},
+            "pools": {"main": {"tls_ca": str(with_bad_ca)}},
+        }
     )
-    rig.restarted()
+    own_rig.restarted()
     change = Change(kind=ChangeKind.RELOAD, why="new authorities")
-    rig.wanted["pool_main", "later"] = server(later)
+    own_rig.wanted["pool_main", "later"] = server(later)
     add = Change(kind=ChangeKind.ADD, why="test", server=server(later))
-    (refusal,) = await rig.apply([change, add])
+    (refusal,) = await own_rig.apply([change, add])
     assert "not-a-ca.pem" in refusal
     assert "last good configuration stays active" in refusal
-    after = await rig.driver.running()
+    after = await own_rig.driver.running()
     assert (after.pid, after.routing.config_hash) == (before.pid, before.routing.config_hash)
-    assert await rig.names() == {"n", "later"}  # the other change was done all the same
-    assert _files(rig).keys() == files.keys()
-    assert "later" in _files(rig)["haproxy.cfg"]
-    assert str(with_bad_ca) not in _files(rig)["haproxy.cfg"]
+    assert await own_rig.names() == {"n", "later"}  # the other change was done all the same
+    assert _files(own_rig).keys() == files.keys()
+    assert "later" in _files(own_rig)["haproxy.cfg"]
+    assert str(with_bad_ca) not in _files(own_rig)["haproxy.cfg"]
 
 
 async def test_a_reload_that_haproxy_refuses_takes_no_node_from_the_pool_that_it_should_leave(
-    rig: Rig,
+    own_rig: Rig,
 ) -> None:
-    node = await rig.node("n")
-    other = await rig.node("other")
-    await rig.add(server(node), server(other))
-    before = _files(rig)
-    bad = rig.state / "not-a-ca.pem"
+    node = await own_rig.node("n")
+    other = await own_rig.node("other")
+    await own_rig.add(server(node), server(other))
+    before = _files(own_rig)
+    bad = own_rig.state / "not-a-ca.pem"
     bad.write_text("nonsense")
     pools = {"renamed": {"paths": [""], "tls_ca": str(bad)}}
-    rig.settings = Settings.model_validate({"gateway": {"listen": [f"127.0.0.1:{rig.port}"]}, "pools": pools})
-    rig.traffic = {"renamed": IRI}
-    rig.restarted()
+    own_rig.settings = Settings.model_validate(
+        {"gateway": {"listen": [f"127.0.0.1:{own_rig.port}"]}, "pools": pools}
+    )
+    own_rig.traffic = {"renamed": IRI}
+    own_rig.restarted()
     moved = server(node, "renamed")
-    rig.wanted = {("pool_renamed", "n"): moved, ("pool_main", "other"): resting(server(other))}
-    refusals = await rig.apply(
+    own_rig.wanted = {("pool_renamed", "n"): moved, ("pool_main", "other"): resting(server(other))}
+    refusals = await own_rig.apply(
         [
             Change(kind=ChangeKind.RELOAD, why="another pool"),
             Change(kind=ChangeKind.ADD, why="moved", server=moved),
@@ -839,10 +879,10 @@ async def test_a_reload_that_haproxy_refuses_takes_no_node_from_the_pool_that_it
         ]
     )
     assert len(refusals) == 2
-    assert (await rig.server("n")).state is ServerState.READY
-    assert (await rig.server("other")).state is ServerState.MAINT
-    assert _files(rig) == before
-    async with rig.client() as client:
+    assert (await own_rig.server("n")).state is ServerState.READY
+    assert (await own_rig.server("other")).state is ServerState.MAINT
+    assert _files(own_rig) == before
+    async with own_rig.client() as client:
         assert (await client.send()).status == 200
 
 
@@ -852,27 +892,27 @@ def _files(rig: Rig) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("victim", ["master", "worker"])
-async def test_a_killed_haproxy_is_started_again_with_the_same_servers(rig: Rig, victim: str) -> None:
-    one = await rig.node("one")
-    two = await rig.node("two")
-    await rig.add(server(one, weight=7), server(two))
-    await rig.do(ChangeKind.SET_STATE, resting(server(two)))
-    before = await rig.driver.running()
-    pid = before.pid if victim == "worker" else await _master(rig)
+async def test_a_killed_haproxy_is_started_again_with_the_same_servers(own_rig: Rig, victim: str) -> None:
+    one = await own_rig.node("one")
+    two = await own_rig.node("two")
+    await own_rig.add(server(one, weight=7), server(two))
+    await own_rig.do(ChangeKind.SET_STATE, resting(server(two)))
+    before = await own_rig.driver.running()
+    pid = before.pid if victim == "worker" else await _master(own_rig)
     os.kill(pid, signal.SIGKILL)
-    await until(lambda: _dead(rig), what="the driver notices")
+    await until(lambda: _dead(own_rig), what="the driver notices")
 
     async def started() -> str | None:
         try:
-            return await rig.ensure()
+            return await own_rig.ensure()
         except Unavailable:
             return None  # the master is still dying
 
     assert "started HAProxy" in await until(started)
-    assert await rig.ensure() is None
-    after = await rig.driver.running()
+    assert await own_rig.ensure() is None
+    after = await own_rig.driver.running()
     assert after.routing == before.routing
-    async with rig.client() as client:
+    async with own_rig.client() as client:
         assert (await client.send()).headers["x-nodegate-node"] == "one"
 
 
@@ -912,6 +952,7 @@ async def test_a_killed_nodegate_leaves_haproxy_serving_and_the_next_one_adopts_
         PARENT,
         document,
         str(rig.state),
+        env=os.environ | {"SSL_CERT_FILE": str(rig.driver.paths.ca_bundle)},
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
@@ -937,8 +978,8 @@ async def test_a_killed_nodegate_leaves_haproxy_serving_and_the_next_one_adopts_
         assert after.routing.config_hash == rig.shape.config_hash
 
 
-async def test_haproxy_is_in_a_session_of_its_own_so_that_ctrl_c_does_not_reach_it(rig: Rig) -> None:
-    assert os.getsid(await _master(rig)) != os.getsid(0)
+async def test_haproxy_is_in_a_session_of_its_own_so_that_ctrl_c_does_not_reach_it(own_rig: Rig) -> None:
+    assert os.getsid(await _master(own_rig)) != os.getsid(0)
 
 
 async def test_stop_lets_requests_finish_and_ends_every_process() -> None:
@@ -1005,9 +1046,9 @@ async def test_listeners_that_a_busy_haproxy_did_not_hand_over_are_requested_aga
         assert rig.driver._process.listeners.addresses == {("127.0.0.1", rig.port)}
 
 
-async def test_two_gateways_do_not_share_a_port_in_silence(rig: Rig) -> None:
+async def test_two_gateways_do_not_share_a_port_in_silence(own_rig: Rig) -> None:
     with pytest.raises(Conflict, match="is in use"):
-        async with Rig({"gateway": {"listen": list(rig.settings.gateway.listen)}}):
+        async with Rig({"gateway": {"listen": list(own_rig.settings.gateway.listen)}}):
             pass
 
 
@@ -1022,6 +1063,7 @@ async def test_a_damaged_configuration_file_is_replaced_by_a_good_one() -> None:
         assert (await rig.driver.running()).routing.config_hash == rig.shape.config_hash
 
 
+@ON_FILE_LOOP
 async def test_the_exporter_is_reached_through_the_driver_only(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
@@ -1033,8 +1075,8 @@ async def test_the_exporter_is_reached_through_the_driver_only(rig: Rig) -> None
         assert (await client.send(path="/metrics")).headers["x-nodegate-node"] == "n"
 
 
-async def test_files_and_sockets_are_private(rig: Rig) -> None:
-    directory = rig.driver.paths.directory
+async def test_files_and_sockets_are_private(own_rig: Rig) -> None:
+    directory = own_rig.driver.paths.directory
     for path in (directory, *directory.rglob("*")):
         assert path.stat().st_mode & 0o077 == 0, path
 
@@ -1071,9 +1113,9 @@ def test_any_quoted_string_is_one_word_to_haproxy(texts: list[str]) -> None:
     assert tuple(reply.strip("\n") for reply in asyncio.run(reported())) == expected
 
 
-async def test_hundreds_of_servers_are_added_under_load_without_a_failed_request(rig: Rig) -> None:
-    node = await rig.node("live")
-    await rig.add(server(node))
+async def test_hundreds_of_servers_are_added_under_load_without_a_failed_request(own_rig: Rig) -> None:
+    node = await own_rig.node("live")
+    await own_rig.add(server(node))
     many = [
         server(
             node,
@@ -1083,10 +1125,10 @@ async def test_hundreds_of_servers_are_added_under_load_without_a_failed_request
         )
         for number in range(500)
     ]
-    async with Stream(rig) as stream:
-        await rig.add(*many)
+    async with Stream(own_rig) as stream:
+        await own_rig.add(*many)
         await stream.more(20)
-        assert await rig.do(ChangeKind.DELETE, *many) == ()
+        assert await own_rig.do(ChangeKind.DELETE, *many) == ()
         await stream.more(20)
     assert stream.failed == []
-    assert await rig.names() == {"live"}
+    assert await own_rig.names() == {"live"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 import pytest
@@ -13,8 +13,9 @@ from nodegate.relay import server
 from support import TEST_TIMEOUT, until
 from support.dataplane.dataplane_support import Request, Response, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 WRITE = {"method": "eth_sendRawTransaction", "params": ["0xf86c"]}
 CLOSED = {"method": "eth_sign", "params": [{}]}
@@ -42,49 +43,59 @@ def by_id(response: Response) -> dict[object, Any]:
     return {one["id"]: one["result"] if "result" in one else one["error"]["code"] for one in response.json}
 
 
-async def test_reads_stay_together_and_what_is_closed_or_writes_goes_its_own_way() -> None:
+@per_file
+async def shared() -> AsyncIterator[PolicyRig]:
     async with PolicyRig(kind="evm") as rig:
-        served = await rig.serve(answer=node)
-        response = await ask(
-            rig,
-            call(1),
-            call(1729871162345678901, "eth_chainId"),
-            call("three", **WRITE),
-            call("four", "eth_gasPrice"),
-            call("five", **CLOSED),
-            call("six", "eth_chainId"),
-            call(None, "eth_getBalance"),
-        )
-        # Some libraries, such as ethers 5, look at the order and not at the ids.
-        assert list(by_id(response).items()) == [
-            (1, "eth_blockNumber"),
-            (1729871162345678901, "eth_chainId"),
-            ("three", "eth_sendRawTransaction"),
-            ("four", "eth_gasPrice"),
-            ("five", -32601),
-            ("six", "eth_chainId"),
-            (None, -32602),
-        ]
-        bodies = [json.loads(request.body) for request in served.requests]
-        asked = [len(body) if isinstance(body, list) else body["method"] for body in bodies]
-        assert asked[:2] == [2, "eth_sendRawTransaction"]
-        assert sorted(asked[2:]) == ["eth_chainId", "eth_gasPrice"]  # side by side
-        assert {request.headers["x-forwarded-for"] for request in served.requests} == {"192.0.2.1"}
-        assert not any(name.startswith("x-nodegate-") for one in served.requests for name in one.headers)
+        yield rig
 
 
-async def test_each_call_has_its_line_in_the_log_under_the_batches_id() -> None:
-    async with PolicyRig(kind="evm") as rig:
-        await rig.serve(answer=node)
-        response = await ask(rig, call(1), call(2, **CLOSED), call(3, **WRITE))
-        lines = await until(lambda: rig.lines() if len(rig.lines()) >= 3 else None, what="three lines")
-        assert {line["id"] for line in lines} == {response.headers["x-request-id"]}
-        assert {line["client"] for line in lines} == {"192.0.2.1"}
-        assert {(line["method"], line["verdict"], line["cost"]) for line in lines} == {
-            ("eth_blockNumber", "served", 1),
-            ("eth_sign", "refused", 0),
-            ("eth_sendRawTransaction", "served", 20),
-        }
+@per_case
+async def rig(shared: PolicyRig) -> AsyncIterator[PolicyRig]:
+    async with shared.case() as case:
+        yield case
+
+
+async def test_reads_stay_together_and_what_is_closed_or_writes_goes_its_own_way(rig: PolicyRig) -> None:
+    served = await rig.serve(answer=node)
+    response = await ask(
+        rig,
+        call(1),
+        call(1729871162345678901, "eth_chainId"),
+        call("three", **WRITE),
+        call("four", "eth_gasPrice"),
+        call("five", **CLOSED),
+        call("six", "eth_chainId"),
+        call(None, "eth_getBalance"),
+    )
+    # Some libraries, such as ethers 5, look at the order and not at the ids.
+    assert list(by_id(response).items()) == [
+        (1, "eth_blockNumber"),
+        (1729871162345678901, "eth_chainId"),
+        ("three", "eth_sendRawTransaction"),
+        ("four", "eth_gasPrice"),
+        ("five", -32601),
+        ("six", "eth_chainId"),
+        (None, -32602),
+    ]
+    bodies = [json.loads(request.body) for request in served.requests]
+    asked = [len(body) if isinstance(body, list) else body["method"] for body in bodies]
+    assert asked[:2] == [2, "eth_sendRawTransaction"]
+    assert sorted(asked[2:]) == ["eth_chainId", "eth_gasPrice"]  # side by side
+    assert {request.headers["x-forwarded-for"] for request in served.requests} == {rig.address}
+    assert not any(name.startswith("x-nodegate-") for one in served.requests for name in one.headers)
+
+
+async def test_each_call_has_its_line_in_the_log_under_the_batches_id(rig: PolicyRig) -> None:
+    await rig.serve(answer=node)
+    response = await ask(rig, call(1), call(2, **CLOSED), call(3, **WRITE))
+    lines = await until(lambda: rig.lines() if len(rig.lines()) >= 3 else None, what="three lines")
+    assert {line["id"] for line in lines} == {response.headers["x-request-id"]}
+    assert {line["client"] for line in lines} == {rig.address}
+    assert {(line["method"], line["verdict"], line["cost"]) for line in lines} == {
+        ("eth_blockNumber", "served", 1),
+        ("eth_sign", "refused", 0),
+        ("eth_sendRawTransaction", "served", 20),
+    }
 
 
 async def test_a_write_is_counted_in_a_batch_as_alone_and_the_rest_is_served() -> None:
@@ -138,49 +149,45 @@ async def test_a_node_gets_no_more_of_a_batch_than_it_takes() -> None:
         assert sorted(sizes) == [7, 73, 100, 100]
 
 
-async def test_a_notification_reaches_a_node_and_gets_no_response() -> None:
+async def test_a_notification_reaches_a_node_and_gets_no_response(rig: PolicyRig) -> None:
     def silent(request: Request) -> bytes:
         return node(request) if b'"id"' in request.body else http(b"")
 
-    async with PolicyRig(kind="evm") as rig:
-        served = await rig.serve(answer=silent)
-        notification = {"jsonrpc": "2.0", **WRITE}
-        alone = await rig.ask(json.dumps(notification).encode())
-        closed = await rig.ask(json.dumps({"jsonrpc": "2.0", **CLOSED}).encode())
-        assert [(one.status, one.body) for one in (alone, closed, await ask(rig, notification))] == [
-            (200, b"")
-        ] * 3
-        assert by_id(await ask(rig, call(1), notification, call(2))) == {
-            1: "eth_blockNumber",
-            2: "eth_blockNumber",
-        }
-        assert len([one for one in served.requests if b"eth_sendRaw" in one.body]) == 3
+    served = await rig.serve(answer=silent)
+    notification = {"jsonrpc": "2.0", **WRITE}
+    alone = await rig.ask(json.dumps(notification).encode())
+    closed = await rig.ask(json.dumps({"jsonrpc": "2.0", **CLOSED}).encode())
+    assert [(one.status, one.body) for one in (alone, closed, await ask(rig, notification))] == [
+        (200, b"")
+    ] * 3
+    assert by_id(await ask(rig, call(1), notification, call(2))) == {
+        1: "eth_blockNumber",
+        2: "eth_blockNumber",
+    }
+    assert len([one for one in served.requests if b"eth_sendRaw" in one.body]) == 3
 
 
-async def test_calls_that_no_node_takes_are_answered_with_their_ids() -> None:
-    async with PolicyRig(kind="evm") as rig:
-        alone = await rig.ask(json.dumps(call("abc")).encode())
-        assert (alone.status, alone.json["id"], alone.json["error"]["code"]) == (503, "abc", -32603)
-        together = await ask(rig, call(1), call(2))
-        assert (together.status, [one["id"] for one in together.json]) == (503, [1, 2])
-        assert together.headers["x-nodegate-rule"] == "no-node"
+async def test_calls_that_no_node_takes_are_answered_with_their_ids(rig: PolicyRig) -> None:
+    alone = await rig.ask(json.dumps(call("abc")).encode())
+    assert (alone.status, alone.json["id"], alone.json["error"]["code"]) == (503, "abc", -32603)
+    together = await ask(rig, call(1), call(2))
+    assert (together.status, [one["id"] for one in together.json]) == (503, [1, 2])
+    assert together.headers["x-nodegate-rule"] == "no-node"
 
 
-async def test_a_nodes_single_error_for_a_batch_is_returned_for_each_call() -> None:
+async def test_a_nodes_single_error_for_a_batch_is_returned_for_each_call(rig: PolicyRig) -> None:
     whole = b'{"jsonrpc":"2.0","id":null,"error":{"code":-32000,"message":"no batches here"}}'
-    async with PolicyRig(kind="evm") as rig:
-        await rig.serve(answer=lambda request: http(whole) if request.body[:1] == b"[" else node(request))
-        answers = by_id(await ask(rig, call(1), call(2), call(3, **WRITE)))
-        assert answers == {1: -32000, 2: -32000, 3: "eth_sendRawTransaction"}
+    await rig.serve(answer=lambda request: http(whole) if request.body[:1] == b"[" else node(request))
+    answers = by_id(await ask(rig, call(1), call(2), call(3, **WRITE)))
+    assert answers == {1: -32000, 2: -32000, 3: "eth_sendRawTransaction"}
 
 
-async def test_clients_cannot_say_whose_call_it_is() -> None:
-    async with PolicyRig(kind="evm") as rig:
-        served = await rig.serve(answer=node)
-        forged = {"X_Nodegate_Client": "198.51.100.9", "X_Nodegate_Route": "other/0/evm"}
-        answers = by_id(await ask(rig, call(1), call(2, **WRITE), **forged))
-        assert answers == {1: "eth_blockNumber", 2: "eth_sendRawTransaction"}
-        assert {one.headers["x-forwarded-for"] for one in served.requests} == {"192.0.2.1"}
+async def test_clients_cannot_say_whose_call_it_is(rig: PolicyRig) -> None:
+    served = await rig.serve(answer=node)
+    forged = {"X_Nodegate_Client": "198.51.100.9", "X_Nodegate_Route": "other/0/evm"}
+    answers = by_id(await ask(rig, call(1), call(2, **WRITE), **forged))
+    assert answers == {1: "eth_blockNumber", 2: "eth_sendRawTransaction"}
+    assert {one.headers["x-forwarded-for"] for one in served.requests} == {rig.address}
 
 
 async def test_nodes_that_take_no_batches_get_the_calls_one_by_one() -> None:

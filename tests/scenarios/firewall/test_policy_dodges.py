@@ -8,6 +8,7 @@ import json
 import random
 import re
 import socket
+from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
@@ -15,11 +16,12 @@ import pytest
 from guard.reference.clients import client_address
 from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
 from nodegate.policy.values import key_hash
-from support import TEST_TIMEOUT, free_port
+from support import TEST_TIMEOUT, free_port, new_address
 from support.dataplane.dataplane_support import http
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 PRICED = "[methods.getNodeInfo]\ncost = 100\n"
 INFO = b'{"command":"getNodeInfo"}'
@@ -45,11 +47,24 @@ def forwarded(source: random.Random) -> list[str]:
     return [*lines[:-1], lines[-1] + source.choice(["", ", 127.0.0.1", ", 203.0.113.7"])]
 
 
+@per_file
+async def shared() -> AsyncIterator[PolicyRig]:
+    async with PolicyRig() as rig:
+        yield rig
+
+
+@per_case
+async def rig(shared: PolicyRig) -> AsyncIterator[PolicyRig]:
+    async with shared.case() as case:
+        yield case
+
+
 async def test_haproxy_and_the_reference_find_the_same_client_in_any_forwarding_headers(
+    rig: PolicyRig,
     seed: int,
 ) -> None:
     source = random.Random(seed)
-    async with PolicyRig() as rig, rig.client() as client:
+    async with rig.client() as client:
         node = await rig.serve()
         for _ in range(300):
             lines = forwarded(source)
@@ -89,22 +104,20 @@ async def test_a_lone_quote_does_not_hide_a_client_behind_its_trusted_proxy() ->
         assert node.requests[-1].headers["x-forwarded-for"] == "192.0.2.1"
 
 
-@pytest.mark.parametrize(
-    "address", ["2002:c000:201::1", "::c000:201", "::ffff:0:c000:201", "64:ff9b::c000:201"]
-)
-async def test_an_ipv6_address_that_holds_a_listed_ipv4_address_is_not_that_address(address: str) -> None:
+async def test_an_ipv6_address_that_holds_a_listed_ipv4_address_is_not_that_address() -> None:
     toml = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\ntrusted = ["192.0.2.0/24"]\n'
-    async with PolicyRig(toml + PRICED + "[budget]\nper_10s = 200\nper_1m = 200\n") as rig:
-        await rig.serve()
-        assert [(await rig.ask(by=address)).status for _ in range(3)] == [200, 200, 429]
-        assert [(await rig.ask(by="::ffff:192.0.2.1")).status for _ in range(3)] == [200, 200, 200]
+    async with PolicyRig(toml + PRICED + "[budget]\nper_10s = 200\nper_1m = 200\n") as shared:
+        for address in ("2002:c000:201::1", "::c000:201", "::ffff:0:c000:201", "64:ff9b::c000:201"):
+            async with shared.case() as rig:
+                await rig.serve()
+                assert [(await rig.ask(by=address)).status for _ in range(3)] == [200, 200, 429], address
+                assert [(await rig.ask(by="::ffff:192.0.2.1")).status for _ in range(3)] == [200, 200, 200]
 
 
-async def test_an_ipv6_address_that_embeds_a_proxys_address_is_not_trusted() -> None:
-    async with PolicyRig() as rig:
-        node = await rig.serve()
-        assert (await rig.ask(by="203.0.113.7, 2002:7f00:1::1")).status == 200
-        assert node.requests[-1].headers["x-forwarded-for"] == "2002:7f00:1::1"
+async def test_an_ipv6_address_that_embeds_a_proxys_address_is_not_trusted(rig: PolicyRig) -> None:
+    node = await rig.serve()
+    assert (await rig.ask(by="203.0.113.7, 2002:7f00:1::1")).status == 200
+    assert node.requests[-1].headers["x-forwarded-for"] == "2002:7f00:1::1"
 
 
 async def test_ipv4_clients_of_an_ipv6_listener_are_found_in_ipv4_networks() -> None:
@@ -185,16 +198,20 @@ async def test_a_key_for_some_methods_opens_neither_in_a_batch_nor_on_a_websocke
         assert validate_request(policy.model_copy(update={"methods": closed}), sent).rule == "key-method"
 
 
-@pytest.mark.parametrize("count", ['"1_024"', '"\\u0030x400"', "1e3", "1024.0", '"-1"', "-1", "null"])
-async def test_no_spelling_of_a_number_makes_a_call_cheaper(count: str) -> None:
-    body = f'{{"jsonrpc":"2.0","id":1,"method":"eth_feeHistory","params":[{count},"latest",[]]}}'.encode()
+async def test_no_spelling_of_a_number_makes_a_call_cheaper() -> None:
+    def fee_history(count: str) -> bytes:
+        return f'{{"jsonrpc":"2.0","id":1,"method":"eth_feeHistory","params":[{count},"latest",[]]}}'.encode()
+
     async with PolicyRig(kind="evm") as rig:
         node = await rig.serve()
-        assert rule(await rig.ask(body)) in {"arg-value", "arg-missing"}
+        for count in ('"1_024"', '"\\u0030x400"', "1e3", "1024.0", '"-1"', "-1", "null"):
+            assert rule(await rig.ask(fee_history(count), new_address(10))) in {"arg-value", "arg-missing"}, (
+                count
+            )
         assert node.requests == []
-        for number in (b'"0x400"', b"1024", b'"1024"', b"1025", b'"0Xffffffffffffffff"'):
-            assert (await rig.ask(body.replace(count.encode(), number))).status == 200
-            assert (await rig.last_line())["cost"] == 1029
+        for count in ('"0x400"', "1024", '"1024"', "1025", '"0Xffffffffffffffff"'):
+            assert (await rig.ask(fee_history(count))).status == 200, count
+            assert (await rig.last_line())["cost"] == 1029, count
 
 
 async def test_a_rule_for_one_index_of_a_list_is_enforced() -> None:

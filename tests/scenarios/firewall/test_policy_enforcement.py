@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -15,8 +15,9 @@ from nodegate.model import Change, ChangeKind, Heights, Plan, Seconds
 from support import until
 from support.dataplane.dataplane_support import WEBSOCKET, Request, Response, Stream, call, http
 from support.dataplane.policy_rig import BEHIND, VERSION, PolicyRig, rule
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 PRICED = "[methods.getNodeInfo]\ncost = 100\n"
 """Budgets may not be smaller than the dearest method is, so the cheapest one is made dear."""
@@ -28,24 +29,35 @@ async def worker(rig: PolicyRig) -> int:
     return (await rig.driver.running()).pid
 
 
+@per_file
+async def shared() -> AsyncIterator[PolicyRig]:
+    async with PolicyRig() as rig:
+        yield rig
+
+
+@per_case
+async def rig(shared: PolicyRig) -> AsyncIterator[PolicyRig]:
+    async with shared.case() as case:
+        yield case
+
+
 # ---- answers -------------------------------------------------------------------------------------------
 
 
-async def test_honest_calls_pass_and_refusals_speak_the_nodes_language() -> None:
-    async with PolicyRig() as rig:
-        node = await rig.serve()
-        assert (await rig.ask()).status == 200
-        assert (await rig.ask(TIPS)).status == 200
-        refused = await rig.ask("getNeighbors")
-        assert (refused.status, rule(refused)) == (403, "method-denied")
-        text = "the method getNeighbors does not exist/is not available (rule method-denied)"
-        assert refused.json == {"error": text}
-        assert refused.headers["x-request-id"]
-        assert (await rig.ask("noSuchThing")).status == 403
-        assert (await rig.ask(b'{"command":"getNodeInfo"}\x00{"command":"addNeighbors"}')).status == 400
-        bare = await rig.ask(X_IOTA_API_Version="")
-        assert (bare.status, rule(bare)) == (400, "header-required")
-        assert len(node.requests) == 2
+async def test_honest_calls_pass_and_refusals_speak_the_nodes_language(rig: PolicyRig) -> None:
+    node = await rig.serve()
+    assert (await rig.ask()).status == 200
+    assert (await rig.ask(TIPS)).status == 200
+    refused = await rig.ask("getNeighbors")
+    assert (refused.status, rule(refused)) == (403, "method-denied")
+    text = "the method getNeighbors does not exist/is not available (rule method-denied)"
+    assert refused.json == {"error": text}
+    assert refused.headers["x-request-id"]
+    assert (await rig.ask("noSuchThing")).status == 403
+    assert (await rig.ask(b'{"command":"getNodeInfo"}\x00{"command":"addNeighbors"}')).status == 400
+    bare = await rig.ask(X_IOTA_API_Version="")
+    assert (bare.status, rule(bare)) == (400, "header-required")
+    assert len(node.requests) == 2
 
 
 async def test_json_rpc_refusals_are_json_rpc_errors_and_batches_pass() -> None:
@@ -77,22 +89,21 @@ async def test_a_browsers_preflight_is_answered_by_the_gateway() -> None:
         assert "access-control-allow-origin" not in other.headers
 
 
-async def test_chunks_encodings_and_heads_that_hide_something_reach_no_node() -> None:
-    async with PolicyRig() as rig:
-        node = await rig.serve()
-        body = call("addNeighbors")
-        assert (await rig.ask(Content_Encoding="gzip")).status == 415
-        assert (await rig.ask(call("getNodeInfo") + b" " * 120_000)).status == 413
-        assert (await rig.ask(X_Big="x" * 9000)).status == 431
-        both = (
-            b"POST / HTTP/1.1\r\nhost: x\r\nx-iota-api-version: 1\r\ncontent-length: 4\r\n"
-            b"transfer-encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
-        )
-        for head in (both, both.replace(b"chunked\r\n\r\n", b"xchunked\r\n\r\n")):
-            async with rig.client() as client:
-                client.writer.write(head)
-                assert (await client.response()).status in {400, 403, 501}
-        assert node.requests == []
+async def test_chunks_encodings_and_heads_that_hide_something_reach_no_node(rig: PolicyRig) -> None:
+    node = await rig.serve()
+    body = call("addNeighbors")
+    assert (await rig.ask(Content_Encoding="gzip")).status == 415
+    assert (await rig.ask(call("getNodeInfo") + b" " * 120_000)).status == 413
+    assert (await rig.ask(X_Big="x" * 9000)).status == 431
+    both = (
+        b"POST / HTTP/1.1\r\nhost: x\r\nx-iota-api-version: 1\r\ncontent-length: 4\r\n"
+        b"transfer-encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    )
+    for head in (both, both.replace(b"chunked\r\n\r\n", b"xchunked\r\n\r\n")):
+        async with rig.client() as client:
+            client.writer.write(head)
+            assert (await client.response()).status in {400, 403, 501}
+    assert node.requests == []
 
 
 async def test_a_body_that_never_ends_reaches_no_node() -> None:
@@ -329,13 +340,14 @@ async def test_trusted_networks_are_exempt_from_limits_but_not_from_the_guard() 
         ("2001:db8::1", "2001:db8::1"),
     ],
 )
-async def test_the_client_is_the_last_that_a_trusted_proxy_names(forwarded: str, client: str) -> None:
-    async with PolicyRig() as rig:
-        node = await rig.serve()
-        assert (await rig.ask(by=forwarded)).status == 200
-        assert node.requests[-1].headers["x-forwarded-for"] == client
-        assert (await rig.last_line())["client"] == client
-        assert (await rig.last_line())["peer"] == "127.0.0.1"
+async def test_the_client_is_the_last_that_a_trusted_proxy_names(
+    rig: PolicyRig, forwarded: str, client: str
+) -> None:
+    node = await rig.serve()
+    assert (await rig.ask(by=forwarded)).status == 200
+    assert node.requests[-1].headers["x-forwarded-for"] == client
+    assert (await rig.last_line())["client"] == client
+    assert (await rig.last_line())["peer"] == "127.0.0.1"
 
 
 async def test_without_trusted_proxies_forwarded_addresses_are_ignored() -> None:
@@ -385,14 +397,13 @@ async def test_a_stalled_lane_leaves_the_others_fast_and_says_so_itself() -> Non
         assert by_rule["timeout"]["node"] == "one"
 
 
-async def test_an_idempotent_method_is_retried_on_another_node() -> None:
-    async with PolicyRig() as rig:
-        await rig.serve("one", answer=lambda _: None)
-        await rig.serve("two", answer=lambda _: http())
-        body = call("getBalances", addresses=["9" * 81])
-        assert {(await rig.ask(body, by=f"192.0.2.{n}")).status for n in range(6)} == {200}
-        await until(lambda: len(rig.lines()) >= 6, what="all lines are written")
-        assert any(line["retries"] != "0" for line in rig.lines())
+async def test_an_idempotent_method_is_retried_on_another_node(rig: PolicyRig) -> None:
+    await rig.serve("one", answer=lambda _: None)
+    await rig.serve("two", answer=lambda _: http())
+    body = call("getBalances", addresses=["9" * 81])
+    assert {(await rig.ask(body, by=f"192.0.2.{n}")).status for n in range(6)} == {200}
+    await until(lambda: len(rig.lines()) >= 6, what="all lines are written")
+    assert any(line["retries"] != "0" for line in rig.lines())
 
 
 # ---- changes at run time -------------------------------------------------------------------------------
@@ -436,19 +447,18 @@ class LoadUnderPolicy(Stream):
                         return
 
 
-async def test_a_policy_with_errors_changes_nothing() -> None:
-    async with PolicyRig() as rig:
-        await rig.serve()
-        file = rig.state / "policies" / "iri.toml"
-        before = file.read_text()
-        version = rig.policies.version("iri")
-        with pytest.raises(BadDocument):
-            await rig.put("[methods.getNodeInfo]\ncots = 3\n")
-        with pytest.raises(BadDocument):
-            await rig.put("[methods.addNeighbors]\ndeny = false\n")
-        assert file.read_text() == before
-        assert rig.policies.version("iri") == version
-        assert (await rig.ask()).status == 200
+async def test_a_policy_with_errors_changes_nothing(rig: PolicyRig) -> None:
+    await rig.serve()
+    file = rig.state / "policies" / "iri.toml"
+    before = file.read_text()
+    version = rig.policies.version("iri")
+    with pytest.raises(BadDocument):
+        await rig.put("[methods.getNodeInfo]\ncots = 3\n")
+    with pytest.raises(BadDocument):
+        await rig.put("[methods.addNeighbors]\ndeny = false\n")
+    assert file.read_text() == before
+    assert rig.policies.version("iri") == version
+    assert (await rig.ask()).status == 200
 
 
 async def test_a_policy_that_haproxy_rejects_is_rolled_back_completely(

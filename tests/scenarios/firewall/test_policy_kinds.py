@@ -7,53 +7,32 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from nodegate.daemon.policies import Policies
-from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.kinds import adapters
-from nodegate.model.lanes import backend_name
 from support import free_port
-from support.dataplane.dataplane_support import Client, Node, Response, Rig, call, server
-from support.dataplane.policy_rig import VERSION, rule
+from support.dataplane.dataplane_support import Client, Node, call
+from support.dataplane.policy_rig import VERSION, PoolsRig, rule
 from support.gateway import QUICK, Gateway, quick_lab
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 KINDS = {"main": "iri", "evm": "evm", "web": "http"}
 BLOCK = {"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber", "params": []}
 
 
-class Mixed(Rig):
+@per_file
+async def shared() -> AsyncIterator[PoolsRig]:
     """Pools `main` (iri), `evm` and `web` (no policy)."""
-
-    def __init__(self) -> None:
-        super().__init__({"pools": {name: {"kind": kind} for name, kind in KINDS.items()}})
-
-    def new_driver(self) -> HaproxyDriver:
-        self.driver = HaproxyDriver(self.settings, self.state)
-        self.policies = Policies(self.settings, self.state / "policies", self.driver)
-        guarded = self.policies.guarded(KINDS)
-        self.lanes = guarded.lanes_by_pool
-        traffic = {name: adapters()[kind].traffic for name, kind in KINDS.items()}
-        self.shape = self.driver.static_config(KINDS, traffic, guarded)
-        return self.driver
-
-    async def post(self, path: str, body: bytes, **headers: str) -> Response:
-        async with Client(self.port) as client:
-            return await client.send("POST", path, body, headers)
+    async with PoolsRig({name: {"kind": kind} for name, kind in KINDS.items()}) as rig:
+        yield rig
 
 
-@pytest.fixture
-async def rig() -> AsyncIterator[tuple[Mixed, dict[str, Node]]]:
-    async with Mixed() as rig:
-        nodes = {}
-        for pool in KINDS:
-            nodes[pool] = node = await rig.node(pool)
-            for lane in rig.lanes.get(pool, {"read": None}):
-                await rig.add(server(node, backend=backend_name(pool, lane)))
-        yield rig, nodes
+@per_case
+async def rig(shared: PoolsRig) -> AsyncIterator[tuple[PoolsRig, dict[str, Node]]]:
+    async with shared.case():
+        yield shared, await shared.serve_pools()
 
 
-async def test_each_pool_has_its_own_policy_and_one_has_none(rig: tuple[Mixed, dict[str, Node]]) -> None:
+async def test_each_pool_has_its_own_policy_and_one_has_none(rig: tuple[PoolsRig, dict[str, Node]]) -> None:
     gateway, nodes = rig
     block = json.dumps(BLOCK).encode()
     assert (await gateway.post("/", call("getNodeInfo"), **VERSION)).status == 200
@@ -70,13 +49,16 @@ async def test_each_pool_has_its_own_policy_and_one_has_none(rig: tuple[Mixed, d
 
 
 async def test_bans_hold_for_all_kinds_and_not_for_a_pool_without_a_policy(
-    rig: tuple[Mixed, dict[str, Node]],
+    rig: tuple[PoolsRig, dict[str, Node]],
 ) -> None:
     gateway, _ = rig
     await gateway.driver.firewall.ban("127.0.0.1", 60)
-    assert rule(await gateway.post("/", call("getNodeInfo"), **VERSION)) == "banned"
-    assert rule(await gateway.post("/evm", json.dumps(BLOCK).encode())) == "banned"
-    assert (await gateway.post("/web", b"x")).status == 200
+    try:
+        assert rule(await gateway.post("/", call("getNodeInfo"), **VERSION)) == "banned"
+        assert rule(await gateway.post("/evm", json.dumps(BLOCK).encode())) == "banned"
+        assert (await gateway.post("/web", b"x")).status == 200
+    finally:
+        await gateway.driver.firewall.unban("127.0.0.1")
 
 
 @pytest.mark.parametrize(
@@ -88,7 +70,7 @@ async def test_bans_hold_for_all_kinds_and_not_for_a_pool_without_a_policy(
     ],
 )
 async def test_the_marks_of_one_kind_mean_nothing_in_another(
-    rig: tuple[Mixed, dict[str, Node]], path: str, body: bytes
+    rig: tuple[PoolsRig, dict[str, Node]], path: str, body: bytes
 ) -> None:
     gateway, nodes = rig
     answer = await gateway.post(path, body, **VERSION)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
+from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import aiohttp
@@ -16,9 +17,21 @@ from nodegate.relay.routing import handler
 from support import until
 from support.dataplane.dataplane_support import CutOff, http, read_request, resting
 from support.dataplane.policy_rig import PolicyRig
-from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, gzipped, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import (
+    ADDRESS,
+    MISSING,
+    NONCE,
+    RpcPool,
+    encoded,
+    gzipped,
+    responding,
+    rpc,
+    rpc_case,
+    rpc_pool,
+)
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 REVERTED = {"error": {"code": 3, "message": "execution reverted: missing trie node", "data": "0x08c379a0"}}
 LOGS = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"})
@@ -44,14 +57,25 @@ FAULTS = {
 }
 
 
-async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed() -> None:
-    async with rpc_pool() as pool:
-        for name, (behaviour, outcome) in FAULTS.items():
-            pool.reset(behaviour)
-            assert await pool.call(NONCE) == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}, name
-            assert (pool.reached[0], sum(pool.reached)) == (1, 2), name
-            outcomes = (outcome, f"confirmed-{outcome}", "ok")
-            assert await pool.counts() == {f"{each} {NONCE['method']}": 1 for each in outcomes}, name
+@per_file
+async def shared() -> AsyncIterator[PolicyRig]:
+    async with PolicyRig(kind="evm") as rig:
+        yield rig
+
+
+@per_case
+async def pool(shared: PolicyRig) -> AsyncIterator[RpcPool]:
+    async with rpc_case(shared) as case:
+        yield case
+
+
+async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed(pool: RpcPool) -> None:
+    for name, (behaviour, outcome) in FAULTS.items():
+        pool.reset(behaviour)
+        assert await pool.call(NONCE) == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}, name
+        assert (pool.reached[0], sum(pool.reached)) == (1, 2), name
+        outcomes = (outcome, f"confirmed-{outcome}", "ok")
+        assert await pool.counts() == {f"{each} {NONCE['method']}": 1 for each in outcomes}, name
 
 
 @pytest.mark.parametrize("state", ["down", "full"])
@@ -69,11 +93,10 @@ async def test_a_fault_and_a_lost_connection_are_retried_without_the_relay(
             assert (pool.reached[0], sum(pool.reached)) == (1, 2)
 
 
-async def test_the_second_response_may_have_any_size() -> None:
+async def test_the_second_response_may_have_any_size(pool: RpcPool) -> None:
     logs = [{"data": "0x" + "ab" * 1000}] * 1000
-    async with rpc_pool() as pool:
-        pool.reset(responding(MISSING), *[responding({"result": logs})] * 2)
-        assert (await pool.call(LOGS))["result"] == logs
+    pool.reset(responding(MISSING), *[responding({"result": logs})] * 2)
+    assert (await pool.call(LOGS))["result"] == logs
 
 
 async def test_without_sticky_sessions_the_third_response_may_have_any_size() -> None:
@@ -94,27 +117,27 @@ async def test_a_compressed_result_arrives_whole_after_an_error_that_is_too_late
         assert (await pool.call(NONCE, Accept_Encoding="gzip"))["result"] == "0x1"
 
 
-async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client() -> None:
-    async with rpc_pool() as pool:
-        broken = responding(MISSING)
-        working = responding({"result": "0x1"})
-        for others in [(broken, working), (working, broken)] * 5:
-            pool.reset(broken, *others)
-            assert (await pool.call(NONCE))["result"] == "0x1"
-            assert max(pool.reached) == 1
-        await pool.counts()
-        pool.reset(broken, broken, broken)
-        response = await pool.rig.ask(encoded(NONCE))
-        assert (response.status, response.json["error"], pool.reached) == (200, MISSING["error"], [1, 1, 1])
-        assert await pool.counts() == {f"missing {NONCE['method']}": 3}  # nobody is blamed
+async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client(pool: RpcPool) -> None:
+    broken = responding(MISSING)
+    working = responding({"result": "0x1"})
+    for others in [(broken, working), (working, broken)] * 5:
+        pool.reset(broken, *others)
+        assert (await pool.call(NONCE))["result"] == "0x1"
+        assert max(pool.reached) == 1
+    await pool.counts()
+    pool.reset(broken, broken, broken)
+    response = await pool.rig.ask(encoded(NONCE))
+    assert (response.status, response.json["error"], pool.reached) == (200, MISSING["error"], [1, 1, 1])
+    assert await pool.counts() == {f"missing {NONCE['method']}": 3}  # nobody is blamed
 
 
 @pytest.mark.parametrize("dead", [1, 2])
-async def test_a_retry_that_a_dead_node_sends_back_to_the_failing_one_goes_on_to_a_third(dead: int) -> None:
-    async with rpc_pool() as pool:
-        pool.reset(responding({"error": {"code": -32603, "message": "internal error"}}))
-        await pool.nodes[dead].stop()
-        assert (await pool.call(NONCE)).get("result") == "0x1"
+async def test_a_retry_that_a_dead_node_sends_back_to_the_failing_one_goes_on_to_a_third(
+    pool: RpcPool, dead: int
+) -> None:
+    pool.reset(responding({"error": {"code": -32603, "message": "internal error"}}))
+    await pool.nodes[dead].stop()
+    assert (await pool.call(NONCE)).get("result") == "0x1"
 
 
 async def test_clients_mistakes_and_empty_results_reach_one_node() -> None:
@@ -157,9 +180,9 @@ async def test_a_fault_is_retried_although_its_node_was_ejected_while_it_had_the
         assert (await call).get("result") == "0x1"
 
 
-async def test_batches_large_bodies_and_calls_over_websocket_fail_over_too() -> None:
+async def test_batches_large_bodies_and_calls_over_websocket_fail_over_too(pool: RpcPool) -> None:
     large = rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 30_000}, "latest")
-    async with rpc_pool() as pool, aiohttp.ClientSession() as session:
+    async with aiohttp.ClientSession() as session:
         pool.reset(responding(lambda call: MISSING if call["id"] % 10 == 1 else {"result": "0x1"}))
         for size in (3, 60, 300):
             responses = await pool.call([NONCE | {"id": number} for number in range(size)])
@@ -170,7 +193,7 @@ async def test_batches_large_bodies_and_calls_over_websocket_fail_over_too() -> 
         assert not {"x-nodegate-tried", "x-nodegate-answered"} & response.headers.keys()
         assert (await pool.counts())["confirmed-missing eth_call"] == 1
         url = f"ws://127.0.0.1:{pool.rig.port}"
-        async with session.ws_connect(url, headers={"X-Forwarded-For": "192.0.2.1"}) as socket:
+        async with session.ws_connect(url, headers={"X-Forwarded-For": pool.rig.address}) as socket:
             for call in (NONCE, large):
                 await socket.send_json(call)
                 assert (await socket.receive_json())["result"] == "0x1"
@@ -187,7 +210,7 @@ async def test_a_discarded_response_is_neither_cached_nor_given_to_coalesced_cal
         assert {each.get("result") for each in responses} == {"0x1"}
 
 
-async def test_an_error_whose_body_follows_its_headers_late_is_retried() -> None:
+async def test_an_error_whose_body_follows_its_headers_late_is_retried(pool: RpcPool) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while request := await read_request(reader):
             response = responding(MISSING)(request)
@@ -196,14 +219,13 @@ async def test_an_error_whose_body_follows_its_headers_late_is_retried() -> None
                 await asyncio.sleep(0.02)
         writer.close()
 
-    async with rpc_pool() as pool:
-        await pool.nodes[0].stop()
-        server = await asyncio.start_server(serve, "127.0.0.1", pool.nodes[0].port)
-        try:
-            assert (await pool.call(LOGS))["result"] == "0x1"
-            assert (await pool.counts())["confirmed-missing eth_getLogs"] == 1
-        finally:
-            server.close()
+    await pool.nodes[0].stop()
+    server = await asyncio.start_server(serve, "127.0.0.1", pool.nodes[0].port)
+    try:
+        assert (await pool.call(LOGS))["result"] == "0x1"
+        assert (await pool.counts())["confirmed-missing eth_getLogs"] == 1
+    finally:
+        server.close()
 
 
 async def test_nodes_are_not_offered_encodings_that_hide_errors() -> None:
@@ -222,13 +244,12 @@ def breaking(size: int) -> CutOff:
     return CutOff(http(encoded({"jsonrpc": "2.0", "id": 1, "result": "0x" + "1" * size}))[:-10])
 
 
-async def test_a_response_that_breaks_off_and_cannot_be_repeated_becomes_an_error() -> None:
-    async with rpc_pool() as pool:
-        for call, attempts in ((rpc("eth_sendRawTransactionSync", "0x02f8"), 1), (NONCE, 6)):
-            pool.reset(*[lambda _: breaking(100)] * 3)
-            response = await pool.rig.ask(encoded(call))
-            assert (response.status, response.json["id"], sum(pool.reached)) == (502, 1, attempts)
-            assert (await pool.rig.last_line())["verdict"] == "failed"
+async def test_a_response_that_breaks_off_and_cannot_be_repeated_becomes_an_error(pool: RpcPool) -> None:
+    for call, attempts in ((rpc("eth_sendRawTransactionSync", "0x02f8"), 1), (NONCE, 6)):
+        pool.reset(*[lambda _: breaking(100)] * 3)
+        response = await pool.rig.ask(encoded(call))
+        assert (response.status, response.json["id"], sum(pool.reached)) == (502, 1, attempts)
+        assert (await pool.rig.last_line())["verdict"] == "failed"
 
 
 async def test_a_response_that_stalls_until_the_timeout_occupies_one_node() -> None:
@@ -239,8 +260,8 @@ async def test_a_response_that_stalls_until_the_timeout_occupies_one_node() -> N
         assert sum(pool.reached) == 1
 
 
-async def test_a_repeat_is_logged_with_the_earlier_attempts_and_costs_nothing() -> None:
-    async with rpc_pool() as pool, aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session:
+async def test_a_repeat_is_logged_with_the_earlier_attempts_and_costs_nothing(pool: RpcPool) -> None:
+    async with aiohttp.ClientSession(headers={"X-Forwarded-For": pool.rig.address}) as session:
         pool.reset(lambda _: breaking(200_000))
         async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
             await socket.send_json(NONCE)
@@ -249,9 +270,9 @@ async def test_a_repeat_is_logged_with_the_earlier_attempts_and_costs_nothing() 
         assert (line["tried"], line["cost"]) == (f"{pool.nodes[0].name}=broken", 0)
 
 
-async def test_a_late_error_of_all_nodes_reaches_the_client_with_the_other_results() -> None:
+async def test_a_late_error_of_all_nodes_reaches_the_client_with_the_other_results(pool: RpcPool) -> None:
     large = {"result": "0x" + "1" * 30_000}
-    async with rpc_pool() as pool, aiohttp.ClientSession() as session:
+    async with aiohttp.ClientSession() as session:
         pool.reset(*[responding(lambda call: large if call["id"] == 1 else MISSING)] * 3)
         async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
             await socket.send_json([NONCE, NONCE | {"id": 2}])
@@ -265,9 +286,8 @@ async def test_a_late_error_of_all_nodes_reaches_the_client_with_the_other_resul
         assert {line["status"] for line in pool.rig.lines()} == {101, 200}
 
 
-async def test_a_node_cannot_ask_for_a_repeat() -> None:
+async def test_a_node_cannot_ask_for_a_repeat(pool: RpcPool) -> None:
     forged = responding({"result": "0x1"}, lambda body: http(body, headers="X-Nodegate-Tried: a=failed\r\n"))
-    async with rpc_pool() as pool:
-        pool.reset(*[forged] * 3)
-        assert (await pool.rig.ask(encoded(NONCE) + b" " * 40_000)).json["result"] == "0x1"
-        assert sum(pool.reached) == 1
+    pool.reset(*[forged] * 3)
+    assert (await pool.rig.ask(encoded(NONCE) + b" " * 40_000)).json["result"] == "0x1"
+    assert sum(pool.reached) == 1

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import aiohttp
+import pytest
 from eth_utils import keccak
 
 from nodegate.keys.guard_files import KeyFiles
 from nodegate.policy.values import key_hash
 from support import until
 from support.dataplane.dataplane_support import Request, http
-from support.dataplane.policy_rig import BEHIND
-from support.dataplane.rpc_nodes import MISSING, NONCE, encoded, responding, rpc, rpc_pool
+from support.dataplane.policy_rig import BEHIND, PolicyRig
+from support.dataplane.rpc_nodes import MISSING, NONCE, RpcPool, encoded, responding, rpc, rpc_case, rpc_pool
+from support.sharing import ON_FILE_LOOP, per_case, per_file
+
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 RAW = bytes.fromhex("02" + "ab" * 60)
 LARGE_RAW = bytes.fromhex("02" + "cd" * 20_000)
@@ -43,6 +47,18 @@ def rejects(message: str, found: object = None) -> Callable[[Request], bytes]:
 
 
 KNOWN = rejects("already known")
+
+
+@per_file
+async def shared() -> AsyncIterator[PolicyRig]:
+    async with PolicyRig(kind="evm") as rig:
+        yield rig
+
+
+@per_case
+async def pool(shared: PolicyRig) -> AsyncIterator[RpcPool]:
+    async with rpc_case(shared) as case:
+        yield case
 
 
 async def test_the_client_gets_its_hash_only_if_a_node_has_the_transaction() -> None:
@@ -73,7 +89,7 @@ async def test_the_client_gets_its_hash_only_if_a_node_has_the_transaction() -> 
                 assert message in response["error"]["message"], name
 
 
-async def test_batches_websockets_and_large_transactions_are_resent_too() -> None:
+async def test_batches_websockets_and_large_transactions_are_resent_too(pool: RpcPool) -> None:
     seen: set[str] = set()
 
     def dies_first(request: Request) -> bytes | None:
@@ -85,7 +101,7 @@ async def test_batches_websockets_and_large_transactions_are_resent_too() -> Non
         seen.add(call["params"][0])
         return None if is_new else KNOWN(request)
 
-    async with rpc_pool() as pool, aiohttp.ClientSession() as session:
+    async with aiohttp.ClientSession() as session:
         pool.reset(*[dies_first] * 3)
         async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
 
@@ -104,14 +120,13 @@ async def test_batches_websockets_and_large_transactions_are_resent_too() -> Non
                     assert (await submit(send(raw)))["error"]["message"] == "already known", submit
 
 
-async def test_a_transaction_that_reaches_no_living_node_is_an_error() -> None:
-    async with rpc_pool() as pool:
-        pool.reset(dies, dies, dies)
-        response = await pool.rig.ask(encoded(send()))
-        assert (response.status, "result" in response.json) == (502, False)
-        pool.reset(KNOWN, KNOWN, KNOWN)
-        await pool.nodes[0].stop()  # a refused connection is no first attempt
-        assert (await pool.call(send()))["error"]["message"] == "already known"
+async def test_a_transaction_that_reaches_no_living_node_is_an_error(pool: RpcPool) -> None:
+    pool.reset(dies, dies, dies)
+    response = await pool.rig.ask(encoded(send()))
+    assert (response.status, "result" in response.json) == (502, False)
+    pool.reset(KNOWN, KNOWN, KNOWN)
+    await pool.nodes[0].stop()  # a refused connection is no first attempt
+    assert (await pool.call(send()))["error"]["message"] == "already known"
 
 
 async def test_a_slow_response_to_a_duplicate_does_not_count_as_a_retry() -> None:

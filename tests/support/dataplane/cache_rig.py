@@ -36,7 +36,7 @@ from nodegate.relay.cache import admission, anchors, reader, rechecks, state, wr
 from nodegate.settings.cache import CacheSettings
 from support import until
 from support.dataplane.dataplane_support import Request, Response, http
-from support.dataplane.policy_rig import BEHIND, PolicyRig, running_relay
+from support.dataplane.policy_rig import BEHIND, PolicyRig
 
 HEAD = 5000
 FINALIZED = 4900
@@ -150,9 +150,6 @@ class CacheRig(PolicyRig):
     async def __aexit__(self, *details: object) -> None:
         await super().__aexit__(*details)
         self.cache.close()
-
-    async def start_relay(self) -> None:
-        await self._service.enter_async_context(running_relay(self.state))
 
     async def chain_node(self, name: str = "one", transactions: int = 2) -> ChainNode:
         """A verified node in every lane."""

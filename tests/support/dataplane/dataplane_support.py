@@ -8,16 +8,22 @@ import contextlib
 import gzip
 import hashlib
 import json
+import re
 import ssl
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from pathlib import Path
+from typing import Any, Self
+from unittest.mock import patch
 
 from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.runtime import driver
 from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.model import Change, ChangeKind, Plan, Routing, Server, ServerState, Traffic
 from nodegate.settings.sections import Settings
 from support import TEST_TIMEOUT, free_port, remove_folder, state_folder, until
+from support.certificates import unrelated_authority
 
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo", "findTransactions"}))
 EVM = Traffic(method_key="method", idempotent=frozenset({"eth_blockNumber"}))
@@ -255,6 +261,7 @@ class Rig:
         self.traffic = traffic or {"main": IRI}
         self.wanted: dict[tuple[str, str], Server] = {}
         self.nodes: list[Node] = []
+        self._earlier_lines = 0
         self.driver = self.new_driver()
 
     def restarted(self) -> HaproxyDriver:
@@ -264,11 +271,22 @@ class Rig:
 
     def new_driver(self) -> HaproxyDriver:
         """A driver as a nodegate that starts now has it: it knows nothing but the files."""
-        self.driver = HaproxyDriver(self.settings, self.state)
-        self.shape = self.driver.static_config(self.traffic, self.traffic)
+        with patch.object(driver, "system_ca_bundle", self._small_ca_bundle):
+            self.driver = HaproxyDriver(self.settings, self.state)
+        self.configure()
         return self.driver
 
-    async def __aenter__(self) -> Rig:
+    def configure(self) -> None:
+        """Set `shape` for a new driver."""
+        self.shape = self.driver.static_config(self.traffic, self.traffic)
+
+    def _small_ca_bundle(self) -> Path:
+        file = self.state / "system-ca.pem"
+        if not file.exists():
+            file.write_text(unrelated_authority())
+        return file
+
+    async def __aenter__(self) -> Self:
         try:
             await self.ensure()
         except BaseException:
@@ -281,6 +299,42 @@ class Rig:
         for node in self.nodes:
             await node.stop()
         await remove_folder(self.state)
+
+    @contextlib.asynccontextmanager
+    async def case(self) -> AsyncIterator[Self]:
+        """Lend the rig to one test. The next one finds no nodes, no entries in stick tables and no lines in the access log.
+
+        A test needs a rig of its own if it changes maps or settings, or restarts or reloads HAProxy."""
+        try:
+            yield self
+        finally:
+            await self._end_case()
+
+    async def _end_case(self) -> None:
+        for node in self.nodes:
+            await node.stop()
+            node.gate.set()
+        self.nodes.clear()
+        await until(self._delete_servers, what="the case's servers are deleted", every=0.25)
+        await self._skip_lines()
+        runtime = RuntimeSocket(self.driver.paths.runtime_socket)
+        if tables := re.findall(r"# table: (\S+),.* used:[1-9]", await runtime.ask("show table")):
+            await runtime.send([f"clear table {name}" for name in tables])
+
+    async def _delete_servers(self) -> bool:
+        """Return True if none is left. The driver defers the deletion of a server that has just failed."""
+        if servers := (await self.driver.running()).routing.servers:
+            await self.do(ChangeKind.DELETE, *servers.values())
+        return not (servers and await self.names())
+
+    async def _skip_lines(self) -> None:
+        """The log is written late, so a last request marks the end of the case's lines."""
+        if not self.settings.gateway.access_log:
+            return
+        async with self.client() as client:
+            last = (await client.send()).headers["x-request-id"]
+        await until(lambda: any(line["id"] == last for line in self.lines()), what="the log is complete")
+        self._earlier_lines += len(self.lines())
 
     async def ensure(self) -> str | None:
         """What nodegate does at its start: HAProxy runs, with the current static config if it has to be started."""
@@ -330,7 +384,7 @@ class Rig:
         """The access log, as far as its lines are whole. Its writer makes the file, and may begin after HAProxy does."""
         log = self.driver.paths.access_log
         whole, _, _ = (log.read_text(encoding="utf-8") if log.exists() else "").rpartition("\n")
-        return [json.loads(line) for line in whole.splitlines()]
+        return [json.loads(line) for line in whole.splitlines()[self._earlier_lines :]]
 
 
 def drained(item: Server) -> Server:

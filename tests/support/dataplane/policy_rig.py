@@ -13,28 +13,29 @@ from unittest.mock import patch
 
 import msgspec
 
-from nodegate.base.documents import parse
+from nodegate.base.documents import Document, parse
 from nodegate.base.files.private import write_private
+from nodegate.base.kind_files import active_kind_files
+from nodegate.daemon import policies
 from nodegate.daemon.policies import Policies
 from nodegate.haproxy.config import build
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.runtime import driver
-from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.kinds import adapters
+from nodegate.kinds.policies import load_policy
 from nodegate.model import Change, ChangeKind, Plan, Routing
 from nodegate.model.holdings import Holdings
-from nodegate.model.lanes import backend_name
+from nodegate.model.lanes import MAIN_LANE, backend_name
 from nodegate.model.runtime_maps import HAS_HISTORY, HOLDINGS, SERVED
 from nodegate.model.trust import Trust
 from nodegate.policy.active import PolicyApplied
+from nodegate.policy.document import LoadedPolicy
 from nodegate.relay.members import Members
 from nodegate.relay.server import serve
-from support import until
+from support import new_address, until
 from support.caches import cached_programs
-from support.certificates import unrelated_authority
 from support.dataplane.dataplane_support import Answer, Node, Response, Rig, call, server
 
 BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
@@ -43,6 +44,7 @@ BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
 VERSION = {"X-IOTA-API-Version": "1"}
 
 _USUAL_GLOBAL_LINES = build._global_lines
+_loaded: dict[str, LoadedPolicy] = {}
 
 
 @asynccontextmanager
@@ -68,10 +70,25 @@ def _one_thread() -> AbstractContextManager[object]:
     )
 
 
+def _cached_policies() -> AbstractContextManager[object]:
+    """Within this block, a policy that an earlier rig has had is not validated again."""
+
+    def load(kind: str, operator: Document | None) -> LoadedPolicy:
+        if operator is None or active_kind_files().digests:
+            return load_policy(kind, operator)
+        if operator.text not in _loaded:
+            _loaded[operator.text] = load_policy(kind, operator)
+        return _loaded[operator.text]
+
+    return patch.object(policies, "load_policy", load)
+
+
 class PolicyRig(Rig):
     """One pool `main` of a kind under its shipped policy with `toml` over it."""
 
     sharing = Sharing()
+    address = "192.0.2.1"
+    """The client of `ask`, unless that is given another."""
 
     def __init__(
         self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None, **pool: Any
@@ -90,7 +107,7 @@ class PolicyRig(Rig):
         await super().__aenter__()
         # The driver also generates the configuration by itself, to decide whether a new policy needs a reload.
         self._patches.enter_context(_one_thread())
-        await self._service.enter_async_context(running_relay(self.state))
+        await self.start_relay()
         return self
 
     async def __aexit__(self, *details: object) -> None:
@@ -133,27 +150,39 @@ class PolicyRig(Rig):
     async def stop_relay(self) -> None:
         await self._service.aclose()
 
-    def new_driver(self) -> HaproxyDriver:
-        with patch.object(driver, "system_ca_bundle", self._small_ca_bundle):
-            self.driver = HaproxyDriver(self.settings, self.state)
+    async def start_relay(self) -> None:
+        await self._service.enter_async_context(running_relay(self.state))
+
+    @asynccontextmanager
+    async def case(self) -> AsyncIterator[Self]:
+        """As `Rig.case`. Each test also gets a new relay, an empty head cache and a new `address`.
+
+        The guard forgets nothing about a pool's chain. So a test needs a rig of its own if it reports heights, or if its nodes'
+        responses name blocks. So does one that bans, sets owners or stops the relay."""
+        self.address = new_address(10)
+        self.asked = 0
+        async with super().case():
+            yield self
+
+    async def _end_case(self) -> None:
+        await self.stop_relay()
+        await self.start_relay()
+        await super()._end_case()
+        if any(policy.cached for policy in self.shape.guarded.used):
+            await self.driver.cache.purge()
+
+    def configure(self) -> None:
         self.policies = Policies(self.settings, self.state / "policies", self.driver)
         file = self.state / "policies" / f"{self.kind}.toml"
         if not file.exists():
             file.parent.mkdir(exist_ok=True)
             file.write_text(self._toml)
         self.reshape()
-        return self.driver
-
-    def _small_ca_bundle(self) -> Path:
-        file = self.state / "system-ca.pem"
-        if not file.exists():
-            file.write_text(unrelated_authority())
-        return file
 
     def reshape(self) -> StaticConfig:
         """The static config that a reconciliation would want now."""
         pools = {"main": self.kind}
-        with cached_programs():
+        with cached_programs(), _cached_policies():
             guarded = replace(self.policies.guarded(pools), sharing=self.sharing)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
@@ -167,15 +196,20 @@ class PolicyRig(Rig):
 
     async def serve(self, name: str = "one", answer: Answer | None = None) -> Node:
         """A node in every lane."""
-        node = await self.node(name, answer)
-        lanes = self.lanes.items()
+        (node,) = await self.serve_all({name: answer})
+        return node
+
+    async def serve_all(self, answers: Mapping[str, Answer | None]) -> list[Node]:
+        """Nodes with these names in every lane."""
+        nodes = [await self.node(name, answer) for name, answer in answers.items()]
         await self.add(
             *(
                 server(node, backend=backend_name("main", lane), maxconn=each.concurrency)
-                for lane, each in lanes
+                for node in nodes
+                for lane, each in self.lanes.items()
             )
         )
-        return node
+        return nodes
 
     async def pass_(self) -> tuple[str, ...]:
         """Update the maps and the static config, as a reconciliation does."""
@@ -198,7 +232,7 @@ class PolicyRig(Rig):
     async def ask(
         self,
         body: bytes | str = "getNodeInfo",
-        by: str = "192.0.2.1",
+        by: str | None = None,
         *,
         path: str = "/",
         method: str = "POST",
@@ -206,7 +240,8 @@ class PolicyRig(Rig):
     ) -> Response:
         """One request on a connection of its own, from the client `by`."""
         data = body if isinstance(body, bytes) else call(body)
-        given = {"X-Forwarded-For": by, **VERSION} | {k.replace("_", "-"): v for k, v in headers.items()}
+        sender = self.address if by is None else by
+        given = {"X-Forwarded-For": sender, **VERSION} | {k.replace("_", "-"): v for k, v in headers.items()}
         self.asked += 1
         async with self.client() as client:
             return await client.send(method, path, data, {k: v for k, v in given.items() if v})
@@ -219,6 +254,39 @@ class PolicyRig(Rig):
     def _all_lines(self) -> list[dict[str, Any]]:
         lines = self.lines()
         return lines if len(lines) >= self.asked else []
+
+
+class PoolsRig(Rig):
+    """Several pools, each with its kind's shipped policy or the file in its settings."""
+
+    def __init__(self, pools: Mapping[str, Mapping[str, str]]) -> None:
+        self.kinds = {name: pool["kind"] for name, pool in pools.items()}
+        super().__init__({"pools": pools})
+
+    def configure(self) -> None:
+        self.policies = Policies(self.settings, self.state / "policies", self.driver)
+        with cached_programs():
+            guarded = self.policies.guarded(self.kinds)
+        assert self.policies.faults == ()
+        self.lanes = guarded.lanes_by_pool
+        traffic = {name: adapters()[kind].traffic for name, kind in self.kinds.items()}
+        self.shape = self.driver.static_config(self.kinds, traffic, guarded)
+
+    async def serve_pools(self, **answers: Answer) -> dict[str, Node]:
+        """One node in all lanes of each pool, with the pool's name."""
+        nodes = {pool: await self.node(pool, answers.get(pool)) for pool in self.kinds}
+        await self.add(
+            *(
+                server(node, backend=backend_name(pool, lane))
+                for pool, node in nodes.items()
+                for lane in self.lanes.get(pool, [MAIN_LANE])
+            )
+        )
+        return nodes
+
+    async def post(self, path: str, body: bytes, **headers: str) -> Response:
+        async with self.client() as client:
+            return await client.send("POST", path, body, headers)
 
 
 def rule(response: Response) -> str:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import gzip
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from itertools import count, islice
 from typing import Any
 
 from support.dataplane.dataplane_support import Node, Request, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig
+
+_node_numbers = count(100)
 
 ADDRESS = "0x" + "11" * 20
 MISSING = {"error": {"code": -32000, "message": "missing trie node 5f1c (path ) state is not available"}}
@@ -73,7 +76,7 @@ class RpcPool:
         """HAProxy's counts since the last call, by `OUTCOME METHOD` or by a quorum read's report."""
         driver = self.rig.driver
         calls, disagreements, *_ = await driver.outcomes.take((await driver.running()).routing)
-        counts = Counter({report: count for (_, report), count in disagreements.items()})
+        counts = Counter({report: number for (_, report), number in disagreements.items()})
         for each in calls:
             counts[f"{'confirmed-' * each.confirmed}{each.outcome} {each.method}"] += each.count
         return counts
@@ -82,10 +85,21 @@ class RpcPool:
 @asynccontextmanager
 async def rpc_pool(toml: str = "", size: int = 3, **gateway: Any) -> AsyncIterator[RpcPool]:
     async with PolicyRig(BEHIND + toml, kind="evm", gateway=gateway) as rig:
-        pool = RpcPool(rig, [await rig.serve(f"node{number}") for number in range(size)])
-        pool.reset()
-        await pool.call(rpc("net_peerCount"))
-        pool.nodes.sort(key=lambda node: not node.requests)
-        pool.reset()
-        await pool.counts()
-        yield pool
+        yield await _pool_in(rig, range(size))
+
+
+@asynccontextmanager
+async def rpc_case(rig: PolicyRig, size: int = 3) -> AsyncIterator[RpcPool]:
+    """A pool in a rig that tests share. Its nodes have new names, so that the guard remembers nothing about them."""
+    async with rig.case():
+        yield await _pool_in(rig, islice(_node_numbers, size))
+
+
+async def _pool_in(rig: PolicyRig, numbers: Iterable[int]) -> RpcPool:
+    pool = RpcPool(rig, await rig.serve_all({f"node{number}": None for number in numbers}))
+    pool.reset()
+    await pool.call(rpc("net_peerCount"))
+    pool.nodes.sort(key=lambda node: not node.requests)
+    pool.reset()
+    await pool.counts()
+    return pool
