@@ -37,6 +37,8 @@ pytestmark = pytest.mark.scenario
 ADDRESS = "0x" + "11" * 20
 TRANSACTION = "0x" + "22" * 32
 POLICY = f"{BEHIND}[methods.eth_call]\ncache = 600\n[methods.eth_blockNumber]\ncache = 600\n"
+RETRY_PAUSE = 0.05
+"""Seconds between the calls of a client that keeps trying."""
 
 CALL = ("eth_call", {"to": ADDRESS}, "latest")
 NONCE = ("eth_getTransactionCount", ADDRESS, "latest")
@@ -159,7 +161,7 @@ async def two_nodes(policy: str = POLICY, **settings: Any) -> AsyncIterator[Pool
     async with PolicyRig(policy, kind="evm", **settings) as rig:
         one = Chain()
         two = Chain()
-        pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
+        pool = Pool(rig, one, two, *await rig.serve_all({"one": one.respond, "two": two.respond}))
         await pool.probe()
         if (await pool.send(*NONCE)).headers["x-nodegate-node"] == "two":
             pool = replace(pool, own=two, other=one, own_node=pool.other_node, other_node=pool.own_node)
@@ -186,9 +188,19 @@ async def test_a_busy_client_gets_hits_between_its_misses() -> None:
     async with two_nodes(policy=POLICY.replace(BEHIND, BEHIND + limits)) as pool:
         gas = itertools.count(1)
 
+        node = pool.own_node
+
+        async def exceed_rate() -> None:
+            """The calls are pipelined, because a slow machine makes too few of them one by one."""
+            body = encoded(rpc("eth_chainId"))
+            head = f"POST / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: {pool.rig.address}\r\nContent-Length: {len(body)}\r\n\r\n"
+            count = 3 * MAX_REQUESTS_10S // 2
+            async with pool.rig.client() as client:
+                client.writer.write((head.encode() + body) * count)
+                assert {(await client.response()).status for _ in range(count)} == {200}
+
         async def hits_after_a_miss() -> bool:
-            for _ in range(MAX_REQUESTS_10S // 4):
-                await pool.send("eth_chainId")
+            await exceed_rate()
             await pool.probe()
             new_call = ("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
             # Only a call's second occurrence is looked up. An entry lasts half a second, so it is made just before.
@@ -196,7 +208,6 @@ async def test_a_busy_client_gets_hits_between_its_misses() -> None:
                 await pool.read(*call)
             return (await pool.send(*CALL)).headers.get("x-cache") == "hit"
 
-        node = pool.own_node
         stalled = node.gate
         stalled.clear()
         expected = len(node.requests) + MAX_IN_FLIGHT + 1
@@ -517,6 +528,7 @@ async def test_without_the_relay_a_dead_nodes_block_is_not_given_up_while_anothe
         end = time.monotonic() + 6
         while time.monotonic() < end:
             assert rule(await pool.send(*NONCE)) == "block-unavailable"
+            await asyncio.sleep(RETRY_PAUSE)
         await pool.probe((unprobed, laggard))
         assert await pool.read(*NONCE) == "6a"
 
@@ -533,6 +545,7 @@ async def test_without_the_relay_a_block_is_not_given_up_while_a_node_that_is_up
         while time.monotonic() < end:
             assert "result" not in (await pool.send(*future_logs)).json
             assert "result" not in (await pool.send(*NONCE)).json
+            await asyncio.sleep(RETRY_PAUSE)
 
 
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_until_another_has_it() -> None:
@@ -552,6 +565,7 @@ async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_until
 
         while time.monotonic() - stopped < 7:  # the hold of a block's hash ends after five seconds
             assert not await is_served()
+            await asyncio.sleep(RETRY_PAUSE)
         pool.other.height = 6
         await until(is_served, what="the client is served again")
 
