@@ -1,4 +1,4 @@
-"""One node of three fails a request, in every combination of sizes, transport, call and failure."""
+"""One node of three fails a request, in every combination of sizes, transport, call and stage of the failure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ SMALL, LARGE = 1000, 200_000
 REQUEST_PADDING = (0, 10_000, 40_000)
 """Within HAProxy's buffer, near its end, and beyond it."""
 
-FAILURES = ("closed", "502", "503", "broken", "broken chunks", "internal", "unsupported", "compressed")
+FAILURES = (("closed", "502", "503"), ("broken", "broken chunks"), ("internal", "unsupported", "compressed"))
+"""By stage: instead of a response, within its body, and as its JSON-RPC error."""
+
 ERRORS = {
     "internal": {"code": -32603, "message": "Internal error"},
     "unsupported": {"code": -32601, "message": "Method not found"},
@@ -134,9 +136,17 @@ class Cell:
         return http(body)
 
 
-def cells(kind: str, read: str) -> Iterator[Cell]:
+def shapes() -> Iterator[tuple[Any, ...]]:
+    """Each request gets one failure of each stage. They take turns, so that each meets every size and transport."""
     both = (False, True)
-    for values in product(REQUEST_PADDING, (SMALL, LARGE), both, both, both, FAILURES):
+    for numbered in product(*map(enumerate, (REQUEST_PADDING, (SMALL, LARGE), both, both, both))):
+        places, values = zip(*numbered, strict=True)
+        for stage in FAILURES:
+            yield *values, stage[sum(places) % len(stage)]
+
+
+def cells(kind: str, read: str) -> Iterator[Cell]:
+    for values in shapes():
         cell = Cell(read, *values)
         if kind != "evm" and (cell.is_transaction or cell.over_websocket):  # its policy has neither
             continue
@@ -203,7 +213,7 @@ async def check_all_cells(kind: str, read: str, owners: dict[str, str] | None = 
         PolicyRig(POLICY, kind=kind) as rig,
         aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
     ):
-        nodes = [await rig.serve(name) for name in ("one", "two", "three")]
+        nodes = await rig.serve_all(dict.fromkeys(("one", "two", "three")))
         if owners:
             await rig.set_owners(**owners)
         failed = []

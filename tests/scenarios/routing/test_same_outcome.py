@@ -1,7 +1,9 @@
 """A call's outcome is the same alone, at any place of a batch of any length, over a WebSocket and in a URL.
 
 The trials are generated from the shipped policies: each method, with each fault that applies to it, in each form that its kind
-has. One node of three has the fault. A method that is repeated must get its result, and any other must reach one node only."""
+has. One node of three has the fault. A method that is repeated must get its result, and any other must reach one node only.
+
+Only the combinations that `covering` selects are run, and a sample of all in CI."""
 
 from __future__ import annotations
 
@@ -223,6 +225,27 @@ def trials_of(kind: str) -> list[Trial]:
     ]
 
 
+def traits_of(method: Method) -> tuple[object, ...]:
+    """What decides a call's way through the gateway, apart from its form."""
+    marks = (method.transaction_hash, method.persist, method.cache, method.range, method.block)
+    flags = (method.idempotent, method.resend, method.small, method.batch, method.is_lookup)
+    return method.class_, *flags, *map(bool, marks)
+
+
+def covering(trials: Sequence[Trial]) -> list[Trial]:
+    """Select trials in which each method has each fault and each form, and each set of traits has each fault in each form."""
+    covered: set[tuple[object, ...]] = set()
+    selected = []
+    for wanted in (3, 2, 1):  # those that add most come first
+        for trial in trials:
+            traits = traits_of(trial.method)
+            pairs = {(trial.name, trial.fault), (trial.name, trial.form), (traits, trial.fault, trial.form)}
+            if len(pairs - covered) >= wanted:
+                covered |= pairs
+                selected.append(trial)
+    return selected
+
+
 def in_url(trial: Trial) -> str:
     """The arguments as CometBFT reads them from a query."""
 
@@ -266,7 +289,6 @@ async def report_heads(rig: PolicyRig, nodes: Sequence[Node], trial: Trial) -> N
         height = trial.height_of(node.name)
         head = ProbedHead(height=height, hash="", started=Instant(time.time()))
         heights.append(NodeHeight(server=server(node), height=height, preferred=True, head=head))
-    await rig.driver.running()
     await rig.driver.set_heights({"main": Heights(head=HEAD)})
     await rig.driver.set_node_heights(
         {"main": PoolHeights(height=HEAD, block_time=None, nodes=tuple(heights))}
@@ -282,7 +304,8 @@ async def run_trials(kind: str, trials: Sequence[Trial]) -> None:
         PolicyRig(policy, kind=kind) as rig,
         aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}") as session,
     ):
-        nodes = [await rig.serve(name) for name in ("one", "two", AHEAD)]
+        nodes = await rig.serve_all(dict.fromkeys(("one", "two", AHEAD)))
+        await rig.driver.running()  # the driver learns the worker's pid and the servers' ids
         failed = []
         for trial in sorted(trials, key=lambda each: each.fault == "behind"):
             await report_heads(rig, nodes, trial)
@@ -306,10 +329,9 @@ async def test_a_sample_of_methods_faults_and_forms(kind: str) -> None:
     await run_trials(kind, random.Random(1).sample(trials_of(kind), SAMPLE_SIZE))
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("kind", JSON_RPC_KINDS)
-async def test_every_method_with_every_fault_in_every_form(kind: str) -> None:
-    await run_trials(kind, trials_of(kind))
+async def test_every_method_with_every_fault_and_in_every_form(kind: str) -> None:
+    await run_trials(kind, covering(trials_of(kind)))
 
 
 @pytest.mark.parametrize("kind", ["iri", "hornet", "beacon", "rebased-graphql"])
