@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import pytest
 from aiohttp import ClientSession, web
 
 from support import TEST_TIMEOUT, until
-from support.gateway import POLL_INTERVAL, QUICK, Gateway, quick_lab
+from support.dataplane.rpc_nodes import rpc
+from support.gateway import POLL_INTERVAL, QUICK, ROUND_ROBIN, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -141,27 +143,34 @@ async def test_labels_filter_nodes_and_reach_the_table_and_the_metrics():
         await until(is_exported, what="the labels are in the metrics", every=POLL_INTERVAL)
 
 
+EVM_PROXIES = [
+    ("/rpc/", ("/rpc/",)),
+    ("/rpc/", ("/rpc/", "/rpc")),
+    ("/rpc/", ("/rpc",)),
+    (f"/{SECRET}/?chain=1", (f"/{SECRET}/",)),
+]
+
+
 @pytest.mark.parametrize(
-    ("kind", "given", "served", "route"),
+    ("kind", "proxies", "route"),
     [
-        ("evm", "/rpc/", ("/rpc/",), ""),
-        ("evm", "/rpc/", ("/rpc/", "/rpc"), ""),
-        ("evm", "/rpc/", ("/rpc",), ""),
-        ("evm", f"/{SECRET}/?chain=1", (f"/{SECRET}/",), ""),
-        ("rebased", "/rpc/", ("/rpc/",), ""),
-        ("hornet", "/node/", ("/node",), "/api/core/v2/info"),
+        ("evm", EVM_PROXIES, ""),
+        ("rebased", [("/rpc/", ("/rpc/",))], ""),
+        ("hornet", [("/node/", ("/node",))], "/api/core/v2/info"),
     ],
-    ids=["only with it", "both", "only without it", "key and query", "rebased", "REST"],
+    ids=["evm", "rebased", "REST"],
 )
-async def test_a_final_slash_is_kept_unless_the_node_responds_only_without_it(kind, given, served, route):
-    """`served` are the paths at which a proxy has the node's API. Clients' calls must use the first."""
+async def test_a_final_slash_is_kept_unless_the_node_responds_only_without_it(kind, proxies, route):
+    """Each proxy has the path that the operator gives, and those at which it has a node's API. Clients' calls must use the first
+    of these."""
     method = "eth_blockNumber" if kind == "evm" else "iota_getLatestCheckpointSequenceNumber"
-    call = None if route else {"jsonrpc": "2.0", "id": 1, "method": method, "params": []}
+    call = None if route else rpc(method)
+    expected = {(index, served[0] + route) for index, (_, served) in enumerate(proxies)}
     paths = set()
 
-    async def proxy(request):
+    async def proxy(index, node, served, request):
         if "X-Client" in request.headers:
-            paths.add(request.path)
+            paths.add((index, request.path))
         if not route and request.path not in served:
             return web.Response(status=301, headers={"Location": served[0]})
         url = node.url + (request.path.removeprefix(served[0]) if route else "")
@@ -169,30 +178,34 @@ async def test_a_final_slash_is_kept_unless_the_node_responds_only_without_it(ki
         async with session.request(request.method, url, json=body) as reply:
             return web.json_response(text=await reply.text(), status=reply.status)
 
-    async def is_served():
+    async def call_all():
+        paths.clear()
         headers = {"X-Client": "1", "Cache-Control": "no-cache"}
         verb = "GET" if route else "POST"
-        async with session.request(verb, gateway.url + route, json=call, headers=headers) as reply:
-            return reply.status == 200
 
-    async with (
-        quick_lab() as lab,
-        ClientSession() as session,
-        listening(proxy) as address,
-        Gateway() as gateway,
-    ):
-        node = await lab.add(kind)
-        added = await gateway.cli("nodes", "add", f"http://{address}{given}", "--id", "proxied")
-        assert added.code == 0, added
-        await gateway.until_serving("proxied")
-        assert await is_served()
+        async def has_reached_all():
+            async with session.request(verb, gateway.url + route, json=call, headers=headers) as reply:
+                assert reply.status == 200
+            assert paths <= expected
+            return paths == expected
+
+        await until(has_reached_all, what="each proxy has had a call")
+
+    async with quick_lab() as lab, ClientSession() as session, AsyncExitStack() as stack:
+        gateway = await stack.enter_async_context(Gateway(toml=ROUND_ROBIN))
+        for index, (given, served) in enumerate(proxies):
+            handler = partial(proxy, index, await lab.add(kind), served)
+            address = await stack.enter_async_context(listening(handler))
+            added = await gateway.cli("nodes", "add", f"http://{address}{given}", "--id", f"proxied-{index}")
+            assert added.code == 0, added
+        await gateway.until_serving(*await gateway.nodes())
+        await call_all()
         await gateway.terminate()
         await gateway.start(ready=False)
         while await gateway.readyz() != 200:
-            assert await is_served()
+            await call_all()
             await asyncio.sleep(0.05)
-        assert await is_served()
-        assert paths == {served[0] + route}
+        await call_all()
 
 
 @pytest.mark.parametrize("served", ["/ws/", "/ws"])

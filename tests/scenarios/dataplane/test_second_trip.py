@@ -10,9 +10,11 @@ import os
 import re
 import signal
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import aiohttp
@@ -23,12 +25,15 @@ from aiohttp import web
 from nodegate.base.net.addresses import split_host_port
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support import free_port, until
+from nodegate.lab.server import NodeServer
+from support import free_port, new_address, until
 from support.dataplane.dataplane_support import WEBSOCKET, CutOff, Node, http
 from support.dataplane.haproxies import haproxy
+from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, quick_lab
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 on_both = pytest.mark.parametrize("version", ["wheel", "debian-experimental"])
 
@@ -36,23 +41,33 @@ MARK = "0x" + "5a" * 40
 """Occurs only in the tests' own requests, and not in probes."""
 
 
-def rpc(method: str, *params: object, id_: int = 1) -> dict[str, object]:
-    return {"jsonrpc": "2.0", "id": id_, "method": method, "params": params}
-
-
 CALLS = {
-    "read": rpc("eth_call", {"to": "0x" + "11" * 20, "data": MARK}, "latest"),
     "transaction": rpc("eth_sendRawTransaction", MARK),
     "write": rpc("eth_sendRawTransactionSync", MARK),
-    "batch": [rpc("eth_sendRawTransaction", MARK), rpc("eth_sendRawTransaction", MARK + "00", id_=2)],
+    "batch": [rpc("eth_sendRawTransaction", MARK), rpc("eth_sendRawTransaction", MARK + "00", call_id=2)],
     "large write": rpc("eth_sendRawTransactionSync", MARK + "00" * 100_000),
 }
+
+
+_numbers = count()
+
+
+def new_call(name: str) -> object:
+    """One of `CALLS`, or a read that the head cache has not seen in an earlier case."""
+    if name == "read":
+        return rpc("eth_call", {"to": f"0x{next(_numbers):040x}", "data": MARK}, "latest")
+    return CALLS[name]
+
+
+def new_name() -> str:
+    return f"n{next(_numbers)}"
 
 
 class Front:
     """A proxy in front of a lab node, which responds to the tests' calls itself and records the Host header of each."""
 
     def __init__(self, node_url: str, session: aiohttp.ClientSession) -> None:
+        self.name = new_name()
         self.port = free_port()
         self.hosts: list[str] = []
         self.status = 200
@@ -82,46 +97,89 @@ class Front:
         return web.json_response(results if isinstance(asked, list) else results[0], status=self.status)
 
 
-def config(program: Path, kind: str, ports: list[int], pool: str = "") -> str:
-    """Return a configuration whose last node is a backup, so that requests try the others first."""
-    nodes = "".join(
-        f'[[nodes]]\nid = "n{index}"\nkind = "{kind}"\nurl = "http://localhost:{port}"\n'
-        f"tier = {2 if port == ports[-1] else 1}\n"
-        for index, port in enumerate(ports)
+def config(program: Path, kind: str, pool: str = "") -> str:
+    return (
+        f'[gateway]\nhaproxy = "{program}"\n[probe]\ninterval = 0.25\n[pools.main]\nkind = "{kind}"\n{pool}\n'
     )
-    return f'[gateway]\nhaproxy = "{program}"\n[probe]\ninterval = 0.25\n[pools.main]\n{pool}\n{nodes}'
 
 
-@asynccontextmanager
-async def evm_pool(program: Path, pool: str = "") -> AsyncIterator[tuple[Gateway, list[Front]]]:
-    async with quick_lab() as lab, aiohttp.ClientSession() as session, AsyncExitStack() as stack:
-        (node,) = await lab.start(1, kind="evm")
-        fronts = [Front(node.url, session) for _ in range(3)]
-        for front in fronts:
-            await front.start()
-            stack.push_async_callback(front.stop)
-        async with Gateway(toml=config(program, "evm", [each.port for each in fronts], pool)) as gateway:
-            await until_all_are_added(gateway, len(fronts))
-            yield gateway, fronts
+async def register(gateway: Gateway, kind: str, ports: Mapping[str, int]) -> None:
+    """Add nodes by name. The last one is a backup, so that requests try the others first."""
+    *primaries, backup = ports
+    for name, port in ports.items():
+        record = {"id": name, "kind": kind, "url": f"http://localhost:{port}", "pool": "main"}
+        await gateway.api("POST", "/api/v1/nodes", record | {"tier": 2 if name == backup else 1})
+    await gateway.until_serving(*primaries)
+    await gateway.until_node(backup, lambda row: row["status"] == "up", "is up")
 
-
-@asynccontextmanager
-async def http_pool(program: Path) -> AsyncIterator[tuple[Gateway, list[Node]]]:
-    async with AsyncExitStack() as stack:
-        nodes = [await Node(f"n{index}").start() for index in range(3)]
-        for node in nodes:
-            stack.push_async_callback(node.stop)
-        async with Gateway(toml=config(program, "http", [each.port for each in nodes])) as gateway:
-            await until_all_are_added(gateway, len(nodes))
-            yield gateway, nodes
-
-
-async def until_all_are_added(gateway: Gateway, count: int) -> None:
     def is_complete() -> bool:
         text = (gateway.state / "haproxy" / "haproxy.cfg").read_text()
-        return all(re.search(rf"\n    server .*\bn{index}\b", text) for index in range(count))
+        return all(re.search(rf"\n    server .*\b{name}\b", text) for name in ports)
 
     await until(is_complete, what="HAProxy has all nodes")
+
+
+@asynccontextmanager
+async def serving(gateway: Gateway, kind: str, nodes: Sequence[Front | Node]) -> AsyncIterator[None]:
+    async with AsyncExitStack() as stack:
+        for node in nodes:
+            await node.start()
+            stack.push_async_callback(node.stop)
+        await register(gateway, kind, {node.name: node.port for node in nodes})
+        yield
+
+
+@dataclass
+class Gateways:
+    """The file's gateways, which start when a case first needs their settings. Each case gets three new nodes."""
+
+    node: NodeServer
+    session: aiohttp.ClientSession
+    stack: AsyncExitStack
+    running: dict[str, Gateway] = field(default_factory=dict)
+
+    def fronts(self) -> list[Front]:
+        return [Front(self.node.url, self.session) for _ in range(3)]
+
+    @asynccontextmanager
+    async def evm_pool(self, version: str, pool: str = "") -> AsyncIterator[tuple[Gateway, list[Front]]]:
+        fronts = self.fronts()
+        async with (
+            self._lent(config(haproxy(version), "evm", pool)) as gateway,
+            serving(gateway, "evm", fronts),
+        ):
+            yield gateway, fronts
+
+    @asynccontextmanager
+    async def http_pool(self, version: str) -> AsyncIterator[tuple[Gateway, list[Node]]]:
+        nodes = [Node(new_name()) for _ in range(3)]
+        async with self._lent(config(haproxy(version), "http")) as gateway, serving(gateway, "http", nodes):
+            yield gateway, nodes
+
+    @asynccontextmanager
+    async def _lent(self, toml: str) -> AsyncIterator[Gateway]:
+        if toml not in self.running:
+            self.running[toml] = await self.stack.enter_async_context(Gateway(toml=toml))
+        gateway = self.running[toml]
+        try:
+            yield gateway
+        finally:
+            paths = [f"/api/v1/nodes/{name}?now=true&wait=60" for name in await gateway.nodes()]
+            await asyncio.gather(*(gateway.api("DELETE", path) for path in paths))
+
+
+@per_file
+async def gateways() -> AsyncIterator[Gateways]:
+    async with quick_lab() as lab, aiohttp.ClientSession() as session, AsyncExitStack() as stack:
+        yield Gateways(await lab.add("evm"), session, stack)
+
+
+@per_case
+async def client() -> AsyncIterator[aiohttp.ClientSession]:
+    """It has an address of its own, and keeps no connection, because HAProxy treats a reused one differently."""
+    connector = aiohttp.TCPConnector(local_addr=(new_address(), 0), keepalive_timeout=0)
+    async with aiohttp.ClientSession(connector=connector) as session:
+        yield session
 
 
 @contextmanager
@@ -139,8 +197,8 @@ def runtime_of(gateway: Gateway) -> RuntimeSocket:
     return RuntimeSocket(Paths(directory=gateway.state / "haproxy").runtime_socket)
 
 
-async def post(gateway: Gateway, document: object) -> tuple[int, str]:
-    async with aiohttp.ClientSession() as client, client.post(gateway.url, json=document) as response:
+async def post(client: aiohttp.ClientSession, gateway: Gateway, document: object) -> tuple[int, str]:
+    async with client.post(gateway.url, json=document) as response:
         return response.status, await response.text()
 
 
@@ -152,18 +210,21 @@ def marked(node: Node) -> list[str]:
 @on_both
 @pytest.mark.parametrize(
     ("name", "pool"),
-    [*((name, "") for name in CALLS), *((name, 'policy = "off"') for name in ("read", "write", "batch"))],
+    [
+        *((name, "") for name in ("read", *CALLS)),
+        *((name, 'policy = "off"') for name in ("read", "write", "batch")),
+    ],
 )
 async def test_a_call_leaves_two_dead_nodes_and_reaches_the_backup_once(
-    version: str, name: str, pool: str
+    gateways: Gateways, client: aiohttp.ClientSession, version: str, name: str, pool: str
 ) -> None:
-    async with evm_pool(haproxy(version), pool) as (gateway, (*dead, backup)):
+    async with gateways.evm_pool(version, pool) as (gateway, (*dead, backup)):
         # The relay is started on demand, which needs the daemon.
-        assert (await post(gateway, CALLS["large write"]))[0] == 200
+        assert (await post(client, gateway, CALLS["large write"]))[0] == 200
         with without_daemon(gateway):
             for front in dead:
                 await front.stop()
-            status, text = await post(gateway, CALLS[name])
+            status, text = await post(client, gateway, new_call(name))
         assert (status, "error" in text) == (200, False), text
         assert set(backup.hosts) == {f"localhost:{backup.port}"}
         if name != "read":
@@ -172,38 +233,45 @@ async def test_a_call_leaves_two_dead_nodes_and_reaches_the_backup_once(
 
 @on_both
 @pytest.mark.parametrize("pool", ["", 'policy = "off"'])
-async def test_a_write_that_a_node_has_received_is_not_sent_again(version: str, pool: str) -> None:
-    async with evm_pool(haproxy(version), pool) as (gateway, fronts):
+async def test_a_write_that_a_node_has_received_is_not_sent_again(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str, pool: str
+) -> None:
+    async with gateways.evm_pool(version, pool) as (gateway, fronts):
         for count, status in enumerate((502, 503, 504), start=1):
             for front in fronts:
                 front.status = status
-            assert (await post(gateway, CALLS["write"]))[0] == status
+            assert (await post(client, gateway, CALLS["write"]))[0] == status
             assert sum(len(front.hosts) for front in fronts) == count
 
 
 @on_both
 @pytest.mark.parametrize("name", ["read", "write", "large write"])
-async def test_a_client_gets_503_if_all_nodes_are_dead(version: str, name: str) -> None:
-    async with evm_pool(haproxy(version)) as (gateway, fronts), aiohttp.ClientSession() as client:
+async def test_a_client_gets_503_if_all_nodes_are_dead(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str, name: str
+) -> None:
+    call = new_call(name)
+    async with gateways.evm_pool(version) as (gateway, fronts):
         # HAProxy sends no error after a failure on a reused connection, so the lane must have had a call.
-        for each in ("large write", name):
-            assert (await post(gateway, CALLS[each]))[0] == 200
+        for each in (CALLS["large write"], call):
+            assert (await post(client, gateway, each))[0] == 200
         with without_daemon(gateway):
             for front in fronts:
                 await front.stop()
-            async with client.post(gateway.url, json=CALLS[name]) as response:
+            async with client.post(gateway.url, json=call) as response:
                 assert (response.status, response.headers["X-Nodegate-Rule"]) == (503, "no-node")
                 assert "X-Nodegate-Unreached" not in response.headers
                 assert "error" in await response.json()
 
 
 @on_both
-async def test_a_post_whose_body_comes_late_leaves_dead_nodes_and_keeps_its_path(version: str) -> None:
+async def test_a_post_whose_body_comes_late_leaves_dead_nodes_and_keeps_its_path(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str
+) -> None:
     async def late() -> AsyncIterator[bytes]:
         await asyncio.sleep(0.2)
         yield b"body"
 
-    async with http_pool(haproxy(version)) as (gateway, (*dead, backup)), aiohttp.ClientSession() as client:
+    async with gateways.http_pool(version) as (gateway, (*dead, backup)):
         with without_daemon(gateway):
             for node in dead:
                 await node.stop()
@@ -218,8 +286,10 @@ async def test_a_post_whose_body_comes_late_leaves_dead_nodes_and_keeps_its_path
 
 
 @on_both
-async def test_a_websocket_leaves_dead_nodes(version: str) -> None:
-    async with http_pool(haproxy(version)) as (gateway, (*dead, backup)), aiohttp.ClientSession() as client:
+async def test_a_websocket_leaves_dead_nodes(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str
+) -> None:
+    async with gateways.http_pool(version) as (gateway, (*dead, backup)):
         with without_daemon(gateway):
             for node in dead:
                 await node.stop()
@@ -238,8 +308,10 @@ async def test_a_websocket_leaves_dead_nodes(version: str) -> None:
     ],
     ids=["closed", "cut off", "forged"],
 )
-async def test_a_node_cannot_cause_a_second_post(version: str, response: bytes | None) -> None:
-    async with http_pool(haproxy(version)) as (gateway, nodes), aiohttp.ClientSession() as client:
+async def test_a_node_cannot_cause_a_second_post(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str, response: bytes | None
+) -> None:
+    async with gateways.http_pool(version) as (gateway, nodes):
         for node in nodes:
             node.answer = lambda request: response if request.path == "/marked" else http()
         async with client.post(f"{gateway.url}/marked", data=b"body"):
@@ -248,28 +320,35 @@ async def test_a_node_cannot_cause_a_second_post(version: str, response: bytes |
 
 
 @on_both
-async def test_haproxy_alone_brings_a_restarted_node_back(version: str) -> None:
-    async with http_pool(haproxy(version)) as (gateway, (*primaries, _)), aiohttp.ClientSession() as client:
+async def test_haproxy_alone_brings_a_restarted_node_back(
+    gateways: Gateways, client: aiohttp.ClientSession, version: str
+) -> None:
+    async with gateways.http_pool(version) as (gateway, (*primaries, backup)):
 
         async def responder() -> str:
             async with client.post(f"{gateway.url}/marked", data=b"body") as response:
                 return response.headers["X-Nodegate-Node"]
 
         async def is_back() -> bool:
-            return await responder() == "n0"
+            return await responder() == primaries[0].name
 
         with without_daemon(gateway):
             for node in primaries:
                 await node.stop()
-            assert await responder() == "n2"
+            assert await responder() == backup.name
             await primaries[0].start()
             await until(is_back, what="the node serves again", within=10)
 
 
 @on_both
-async def test_a_graceful_stop_completes_a_call_that_has_not_reached_its_node_yet(version: str) -> None:
+async def test_a_graceful_stop_completes_a_call_that_has_not_reached_its_node_yet(
+    gateways: Gateways, version: str
+) -> None:
     body = json.dumps(CALLS["write"]).encode()
-    async with evm_pool(haproxy(version)) as (gateway, _):
+    async with (
+        Gateway(toml=config(haproxy(version), "evm")) as gateway,
+        serving(gateway, "evm", gateways.fronts()),
+    ):
         host, port = split_host_port(gateway.listen)
 
         def is_refusing() -> bool:
@@ -290,7 +369,9 @@ async def test_a_graceful_stop_completes_a_call_that_has_not_reached_its_node_ye
         assert (await stop).code == 0
 
 
-async def test_nodes_keep_their_host_header_when_the_package_changes_its_version(tmp_path: Path) -> None:
+async def test_nodes_keep_their_host_header_when_the_package_changes_its_version(
+    gateways: Gateways, tmp_path: Path
+) -> None:
     program = tmp_path / "haproxy"
 
     def install(version: str) -> None:
@@ -301,7 +382,8 @@ async def test_nodes_keep_their_host_header_when_the_package_changes_its_version
 
     async def keep_calling() -> None:
         while True:
-            statuses.add((await post(gateway, CALLS["write"]))[0])
+            async with aiohttp.ClientSession() as client:
+                statuses.add((await post(client, gateway, CALLS["write"]))[0])
             await asyncio.sleep(0.1)
 
     async def is_running(number: str) -> bool:
@@ -310,7 +392,8 @@ async def test_nodes_keep_their_host_header_when_the_package_changes_its_version
 
     install("debian-13")
     statuses = set[int]()
-    async with evm_pool(program) as (gateway, fronts):
+    fronts = gateways.fronts()
+    async with Gateway(toml=config(program, "evm")) as gateway, serving(gateway, "evm", fronts):
         calls = asyncio.create_task(keep_calling())
         for version, number in (("debian-experimental", "3.4"), ("debian-13", "3.0")):
             install(version)
@@ -327,10 +410,9 @@ async def test_nodes_keep_their_host_header_when_the_package_changes_its_version
 async def test_a_grpc_call_leaves_dead_nodes(version: str) -> None:
     async with quick_lab() as lab:
         *dead, _ = nodes = await lab.start(3, "rebased-grpc")
-        ports = [split_host_port(node.url.partition("//")[2])[1] for node in nodes]
-        async with Gateway(toml=config(haproxy(version), "rebased-grpc", ports)) as gateway:
-            await until_all_are_added(gateway, len(nodes))
-
+        ports = {f"n{index}": node.port for index, node in enumerate(nodes)}
+        async with Gateway(toml=config(haproxy(version), "rebased-grpc")) as gateway:
+            await register(gateway, "rebased-grpc", ports)
             async with grpc.aio.insecure_channel(gateway.listen) as channel:
                 get_health = channel.unary_unary("/iota.grpc.v1.ledger_service.LedgerService/GetHealth")
                 await get_health(b"")
