@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
-import aiohttp
 import pytest
 
 from nodegate.lab.http1 import Request
@@ -13,9 +13,11 @@ from nodegate.lab.outcomes import Reply
 from nodegate.lab.server import NodeServer
 from nodegate.model import Instant
 from support import until
-from support.gateway import Gateway, ids
+from support.gateway import POLL_INTERVAL, QUICK, ids
+from support.sharing import ON_FILE_LOOP, per_file
+from support.site import Client, Site, site
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
 LIGHTHOUSE = "Insufficient data columns to reconstruct blobs: required 64, but only 4 were found."
 LODESTAR = "Custody group count of 4 is not sufficient to serve blobs, must custody at least 64 data columns"
@@ -39,40 +41,54 @@ def serve_blobs(node: NodeServer, status: int, document: object) -> None:
     node.simulated.dispatch = changed
 
 
-async def statuses(gateway: Gateway) -> set[int]:
-    """Those that 20 clients get on both routes."""
-    found = set()
-    for client in range(1, 21):
-        async with aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(local_addr=(f"127.0.1.{client}", 0))
-        ) as own:
-            for route in ("blobs", "blob_sidecars"):
-                async with own.get(f"{gateway.url}/eth/v1/beacon/{route}/head") as response:
-                    found.add(response.status)
-    return found
+@per_file
+async def shared() -> AsyncIterator[Site]:
+    async with site(Lab(LabOptions()), toml=QUICK + 'kind = "beacon"\n') as started:
+        yield started
+
+
+async def statuses(clients: Sequence[Client]) -> set[int]:
+    """Those that the clients get on both routes."""
+    paths = [f"/eth/v1/beacon/{route}/head" for route in ("blobs", "blob_sidecars")]
+    return {(await client.request("GET", path)).status for client in clients for path in paths}
+
+
+async def one_per_node(case: Site) -> list[Client]:
+    found: dict[str, Client] = {}
+
+    async def has_all() -> bool:
+        client = case.client()
+        await client.request("GET", "/eth/v1/node/version", headers={"Cache-Control": "no-cache"})
+        found.setdefault(client.node, client)
+        return found.keys() == set(ids(case.nodes))
+
+    await until(has_all, what="each node has a client", every=0)
+    return list(found.values())
 
 
 @pytest.mark.parametrize(("status", "message"), LACKS, ids=[str(status) for status, _ in LACKS])
 async def test_blobs_come_from_the_one_node_that_has_them_and_the_others_stay_up(
-    status: int, message: str
+    shared: Site, status: int, message: str
 ) -> None:
-    async with Lab(LabOptions()) as lab:
-        *lacking, complete = await lab.start(5, "beacon")
+    async with shared.case() as case:
+        *lacking, complete = nodes = await case.lab.start(5, "beacon")
         serve_blobs(complete, 200, {"data": ["0x00"] * 9})
         for node in lacking:
             serve_blobs(node, status, {"code": status, "message": message})
-        async with Gateway(lab.nodes) as gateway:
-            await gateway.until_serving(*ids(lab.nodes))
-            assert await statuses(gateway) == {200}
-            serve_blobs(complete, status, {"code": status, "message": message})
-            assert await statuses(gateway) == {status}
-            assert {row["status"] for row in (await gateway.nodes()).values()} == {"up"}
-            if status == 500:
+        gateway = case.gateway
+        await case.register(nodes)
+        await gateway.until_serving(*ids(nodes))
+        clients = await one_per_node(case)
+        assert await statuses(clients) == {200}
+        serve_blobs(complete, status, {"code": status, "message": message})
+        assert await statuses(clients) == {status}
+        assert {row["status"] for row in (await gateway.nodes()).values()} == {"up"}
+        if status == 500:
 
-                async def outcomes() -> str:
-                    shown = (await gateway.cli("nodes", "show", lacking[0].id)).out
-                    return shown if "blobs" in shown else ""
+            async def outcomes() -> str:
+                shown = (await gateway.cli("nodes", "show", lacking[0].id)).out
+                return shown if "blobs" in shown else ""
 
-                shown = await until(outcomes, what="the node's calls are counted")
-                assert "pruned" in shown
-                assert "internal" not in shown
+            shown = await until(outcomes, what="the node's calls are counted", every=POLL_INTERVAL)
+            assert "pruned" in shown
+            assert "internal" not in shown

@@ -19,12 +19,15 @@ from nodegate.lab.evm.node import LOGS_PER_BLOCK
 from nodegate.lab.server import NodeServer
 from support import until
 from support.daemon.relay_outage import cut_off_relay
-from support.gateway import QUICK, Gateway, calm_lab, declared, ids
+from support.dataplane.rpc_nodes import rpc
+from support.gateway import POLL_INTERVAL, QUICK, Gateway, calm_lab, declared, ids
 from support.nodes.cometbft import call, response_to
 
 pytestmark = pytest.mark.scenario
 
 Clients = Sequence[aiohttp.ClientSession]
+
+NO_CACHE = {"Cache-Control": "no-cache"}
 
 
 @pytest.fixture(autouse=True)
@@ -42,6 +45,16 @@ async def clients_of(gateway: Gateway) -> AsyncIterator[Clients]:
         yield [await stack.enter_async_context(each) for each in sessions]
 
 
+async def one_per_node(clients: Clients, nodes: Sequence[NodeServer]) -> Clients:
+    """Select a client of each EVM node. More would only repeat their requests."""
+    found = {}
+    for client in clients:
+        async with client.post("/", json=rpc("net_peerCount"), headers=NO_CACHE) as response:
+            found.setdefault(response.headers["x-nodegate-node"], client)
+    assert found.keys() == set(ids(nodes))
+    return list(found.values())
+
+
 @asynccontextmanager
 async def serving(
     nodes: Sequence[NodeServer], field: str, **options: Any
@@ -54,25 +67,21 @@ async def serving(
             rows = await gateway.nodes()
             return all(0 < (rows[node.id][field] or 0) < rows[node.id]["height"] for node in nodes[1:])
 
-        await until(knows_pruning, what=f"the pruned nodes have a {field}")
+        await until(knows_pruning, what=f"the pruned nodes have a {field}", every=POLL_INTERVAL)
         yield gateway, clients
 
 
 async def posted(clients: Clients, body: object) -> list[Any]:
     async def post(client: aiohttp.ClientSession) -> Any:
-        async with client.post("/", json=body, headers={"Cache-Control": "no-cache"}) as response:
+        async with client.post("/", json=body, headers=NO_CACHE) as response:
             return await response.json(content_type=None)
 
     return await asyncio.gather(*map(post, clients))
 
 
-def evm_call(method: str, *params: object) -> dict[str, object]:
-    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-
-
 def receipt_at(height: int, call_id: int = 1) -> dict[str, object]:
     """The call for the receipt of a block's first transaction."""
-    return evm_call("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}") | {"id": call_id}
+    return rpc("eth_getTransactionReceipt", f"0x{height * LOGS_PER_BLOCK:064x}", call_id=call_id)
 
 
 async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> None:
@@ -82,31 +91,30 @@ async def test_an_old_transaction_comes_from_the_node_with_the_whole_index() -> 
             await lab.fault(node.id, "pruned-index", milestones=30)
         old = complete.simulated.height(lab.now()) - 60
         digest = f"0x{old * LOGS_PER_BLOCK:064x}"
-        async with serving(nodes, "first_indexed") as (gateway, clients):
+        async with serving(nodes, "first_indexed") as (gateway, candidates):
             await gateway.until_history(complete.id, lane="receipts")
+            clients = await one_per_node(candidates, nodes)
             assert "indexes since" in (await gateway.cli("nodes", "show", pruned[0].id)).out
             for method in ("eth_getTransactionByHash", "eth_getTransactionReceipt"):
-                found = await posted(clients, evm_call(method, digest))
+                found = await posted(clients, rpc(method, digest))
                 assert {each["result"]["blockNumber"] for each in found} == {hex(old)}
 
             await lab.fault(complete.id, "refuse")
             await gateway.until_out(complete.id)
-            assert all("error" in each for each in await posted(clients, evm_call(method, digest)))
+            assert all("error" in each for each in await posted(clients, rpc(method, digest)))
             recent = f"0x{(old + 55) * LOGS_PER_BLOCK:064x}"
-            assert all(each["result"] for each in await posted(clients, evm_call(method, recent)))
-            calls = [evm_call(method, recent), {**evm_call("eth_getTransactionByHash", recent), "id": 2}]
+            assert all(each["result"] for each in await posted(clients, rpc(method, recent)))
+            calls = [rpc(method, recent), {**rpc("eth_getTransactionByHash", recent), "id": 2}]
             assert all(each["result"] for batch in await posted(clients, calls) for each in batch)
             for _ in range(4):  # such small batches then bypass the relay
                 await posted(clients, calls)
-            calls = [evm_call(method, recent), {**evm_call(method, digest), "id": 2}]
+            calls = [rpc(method, recent), {**rpc(method, digest), "id": 2}]
             assert all(
                 batch[0].get("result") and "error" in batch[1] for batch in await posted(clients, calls)
             )
-            block = (await posted(clients[:1], evm_call("eth_getBlockByNumber", hex(old), False)))[0][
-                "result"
-            ]
+            block = (await posted(clients[:1], rpc("eth_getBlockByNumber", hex(old), False)))[0]["result"]
             for query in ({"fromBlock": hex(old), "toBlock": hex(old)}, {"blockHash": block["hash"]}):
-                found = await posted(clients, evm_call("eth_getLogs", query))
+                found = await posted(clients, rpc("eth_getLogs", query))
                 assert all(each.get("result") for each in found), found[0]
 
 
@@ -117,11 +125,12 @@ async def test_a_node_with_fewer_blocks_serves_its_longer_index_while_the_comple
         await lab.fault(few_blocks.id, "pruned", milestones=75)
         async with serving(nodes[:2], "first_indexed", toml=QUICK + declared([few_blocks])) as (
             gateway,
-            clients,
+            candidates,
         ):
             await gateway.until_serving(few_blocks.id)
             await gateway.until_history(complete.id, lane="receipts")
             await gateway.until_history(complete.id, short_index.id, lane="blocks")
+            clients = await one_per_node(candidates, nodes)
             await lab.fault(complete.id, "refuse")
             await gateway.until_out(complete.id)
             head = short_index.simulated.height(lab.now())
@@ -143,14 +152,16 @@ async def with_longer_index(lab: Any, **options: Any) -> AsyncIterator[tuple[Gat
     for node in short:
         await lab.fault(node.id, "pruned-index", milestones=30)
     await lab.fault(longer.id, "pruned", milestones=88)
-    async with Gateway(nodes, **options) as gateway, clients_of(gateway) as clients:
+    async with Gateway(nodes, **options) as gateway, clients_of(gateway) as candidates:
+        await gateway.until_serving(*ids(nodes))
         await gateway.until_history(*ids(short), lane="receipts")
+        clients = await one_per_node(candidates, nodes)
         old = receipt_at(longer.simulated.height(lab.now()) - 70)
 
         async def is_reviewed() -> bool:
             return all(each.get("result", True) for each in await posted(clients, old))
 
-        await until(is_reviewed, what="the gateway has found the longer index")
+        await until(is_reviewed, what="the gateway has found the longer index", every=POLL_INTERVAL)
         yield gateway, clients, longer
 
 
@@ -161,8 +172,8 @@ def outcome_of(response: Any) -> str:
 async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_form() -> None:
     async with calm_lab() as lab, with_longer_index(lab) as (gateway, clients, longer):
         head = longer.simulated.height(lab.now())
-        logs = evm_call("eth_getLogs", {"fromBlock": hex(head - 95), "toBlock": hex(head - 95)})
-        no_block = evm_call("eth_getBlockByHash", "0x" + "ab" * 32, False) | {"id": 2}
+        logs = rpc("eth_getLogs", {"fromBlock": hex(head - 95), "toBlock": hex(head - 95)})
+        no_block = rpc("eth_getBlockByHash", "0x" + "ab" * 32, False) | {"id": 2}
         uncached_depths = count(60)
 
         async def check(*expected: str) -> None:
@@ -180,10 +191,10 @@ async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_
 
         await check("found", "found", "null", "found", "null")
         many = [receipt_at(head - depth, depth) for depth in (*range(3, 60), *range(66, 80))]
-        assert {outcome_of(each) for found in await posted(clients[:3], many) for each in found} == {"found"}
+        assert {outcome_of(each) for found in await posted(clients, many) for each in found} == {"found"}
 
         await lab.fault(longer.id, "lag", milestones=1)
-        await posted(clients, evm_call("eth_blockNumber"))
+        await posted(clients, rpc("eth_blockNumber"))
         await check("found", "found", "null", "found", "null")
 
         await lab.fault(longer.id, "refuse")
@@ -191,16 +202,14 @@ async def test_a_node_with_fewer_blocks_serves_what_only_its_index_has_in_every_
         await gateway.until_out(longer.id)
         await check("found", "error", "error", "found", "null")
 
-        sent = (await posted(clients[:1], evm_call("eth_sendRawTransaction", "0x02" + "ab" * 60)))[0][
-            "result"
-        ]
-        polls = [evm_call("eth_getTransactionReceipt", sent), receipt_at(head - 3, 2)]
+        sent = (await posted(clients[:1], rpc("eth_sendRawTransaction", "0x02" + "ab" * 60)))[0]["result"]
+        polls = [rpc("eth_getTransactionReceipt", sent), receipt_at(head - 3, 2)]
         assert {tuple(map(outcome_of, found)) for found in await posted(clients, polls)} == {
             ("null", "found")
         }
 
         # A batch's calls may have gone to both nodes. Neither can then serve its client until the other's head is known.
-        await posted(clients, evm_call("eth_blockNumber"))
+        await posted(clients, rpc("eth_blockNumber"))
         await cut_off_relay(gateway)
         for depth, outcome in ((3, "found"), (next(uncached_depths), "error")):
             responses = await posted(clients, receipt_at(head - depth))
@@ -213,7 +222,7 @@ async def test_a_receipt_from_a_longer_index_is_never_ahead_of_the_clients_next_
             await lab.fault(node, "lag", milestones=1)
         newest = longer.simulated.height(lab.now())
         receipts = await posted(clients, receipt_at(newest))
-        for receipt, head in zip(receipts, await posted(clients, evm_call("eth_blockNumber")), strict=True):
+        for receipt, head in zip(receipts, await posted(clients, rpc("eth_blockNumber")), strict=True):
             assert receipt["result"] is None or int(head["result"], 16) >= newest
 
 
@@ -230,16 +239,17 @@ async def test_a_lagging_node_with_the_whole_index_serves_batches_of_old_receipt
         complete, *pruned = nodes = await lab.start(3, "evm")
         for node in pruned:
             await lab.fault(node.id, "pruned-index", milestones=30)
-        async with serving(nodes, "first_indexed") as (gateway, clients):
+        async with serving(nodes, "first_indexed") as (gateway, candidates):
             await gateway.until_history(complete.id, lane="receipts")
+            clients = await one_per_node(candidates, nodes)
             await lab.fault(complete.id, "lag", milestones=1)
-            seen = await posted(clients, evm_call("eth_blockNumber"))
+            seen = await posted(clients, rpc("eth_blockNumber"))
             head = complete.simulated.height(lab.now())
             for depths in (range(50, 52), range(50, 90), (50, 3, 4), (3, 4, 50)):
                 batches = await posted(clients, [receipt_at(head - depth, depth) for depth in depths])
                 assert all(each.get("result") for found in batches for each in found), batches
 
-            batches = await posted(clients, [receipt_at(head - 60, 2), evm_call("eth_blockNumber")])
+            batches = await posted(clients, [receipt_at(head - 60, 2), rpc("eth_blockNumber")])
             for before, (old, after) in zip(seen, batches, strict=True):
                 assert old.get("result"), old
                 assert int(after["result"], 16) >= int(before["result"], 16)
@@ -258,7 +268,7 @@ async def test_the_whole_index_gives_no_orphan_to_a_client_that_has_seen_the_reo
             head = stale.height(before)
             monkeypatch.setattr(stale, "height", lambda _: head)
             monkeypatch.setattr(stale, "hash_of", lambda height, _: stale.chain.hash_at(height, before))
-            orphan = evm_call("eth_getTransactionReceipt", "0x" + "ab" * 32)
+            orphan = rpc("eth_getTransactionReceipt", "0x" + "ab" * 32)
             log = evm.logs_of(head, stale.hash_of(head, before))[0]
             indexed_log = evm._indexed_log
 
@@ -272,12 +282,12 @@ async def test_the_whole_index_gives_no_orphan_to_a_client_that_has_seen_the_reo
             stale.chain.extend(lab.now())
 
             async def clients_ahead() -> Clients:
-                heads = await posted(clients, evm_call("eth_blockNumber"))
+                heads = await posted(clients, rpc("eth_blockNumber"))
                 return [
                     client for client, each in zip(clients, heads, strict=True) if each["result"] != hex(head)
                 ]
 
-            ahead = await until(clients_ahead, what="a client has seen the new branch")
+            ahead = await until(clients_ahead, what="a client has seen the new branch", every=POLL_INTERVAL)
             for unknown, old in await posted(ahead, [orphan, receipt_at(head - 60, 2)]):
                 assert (unknown.get("result", unknown), bool(old.get("result"))) == (None, True), old
 
@@ -296,7 +306,7 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
                 body = receipt_at(height)
                 found = set()
                 for client in clients:
-                    async with client.post("/", json=body, headers={"Cache-Control": "no-cache"}) as response:
+                    async with client.post("/", json=body, headers=NO_CACHE) as response:
                         assert (await response.json())["result"]["blockNumber"] == hex(height)
                         found.add(response.headers["x-nodegate-node"])
                 return found
@@ -306,15 +316,15 @@ async def test_a_backup_with_the_whole_index_gets_only_what_the_others_do_not_fi
 
             await lab.fault(backup.id, "lag", milestones=1)
             # Not a block: the lab's transaction hashes begin alike, so the guard would take them all for new.
-            await posted(clients, evm_call("eth_blockNumber"))
+            await posted(clients, rpc("eth_blockNumber"))
             old = f"0x{(own[0].simulated.height(lab.now()) - 60) * LOGS_PER_BLOCK:064x}"
-            calls = [{**evm_call("eth_getTransactionByHash", old), "id": number} for number in (1, 2)]
+            calls = [{**rpc("eth_getTransactionByHash", old), "id": number} for number in (1, 2)]
             responses = [each for batch in await posted(clients, calls) for each in batch]
             assert all(each.get("result") or "error" in each for each in responses), responses
 
             await lab.fault(backup.id, "hang")
             recent = f"0x{(own[0].simulated.height(lab.now()) - 3) * LOGS_PER_BLOCK:064x}"
-            calls = [{**evm_call("eth_getTransactionReceipt", recent), "id": number} for number in (1, 2)]
+            calls = [{**rpc("eth_getTransactionReceipt", recent), "id": number} for number in (1, 2)]
             fresh = aiohttp.TCPConnector(local_addr=("127.0.2.1", 0))
             async with aiohttp.ClientSession(gateway.url, connector=fresh) as client, asyncio.timeout(3):
                 assert all(each.get("result") for each in (await posted([client], calls))[0])
@@ -545,4 +555,6 @@ async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() 
             async def is_served() -> bool:
                 return await blobs(clients, target) == {True}
 
-            await until(is_served, what="the volunteer's blobs reach all clients", within=20)
+            await until(
+                is_served, what="the volunteer's blobs reach all clients", within=20, every=POLL_INTERVAL
+            )
