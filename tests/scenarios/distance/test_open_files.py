@@ -1,4 +1,4 @@
-"""The connections that are kept to 10,000 nodes leave a process enough open files."""
+"""The connections that are kept to thousands of nodes leave a process enough open files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from nodegate.settings.sections import ProbeSettings
 
 pytestmark = pytest.mark.scenario
 
-NODES = 10_000
+SURPLUS = 1500
+"""Nodes beyond those whose connections are kept. They alone would exceed the soft limit."""
+
 POOLS = 3
 """The daemon keeps connections for probes, for comparisons and for test calls."""
 
@@ -31,17 +33,18 @@ async def test_no_request_fails_under_a_soft_limit_of_1024(hard_limit: int, kept
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < hard_limit:
         pytest.skip("the hard limit of open files is too low")
     async with await LabProcess.start(1) as lab:
+        arguments = (lab.nodes[0].url, str(hard_limit), str(POOLS * kept + SURPLUS))
         process = await asyncio.create_subprocess_exec(
-            sys.executable, __file__, lab.nodes[0].url, str(hard_limit), stdout=asyncio.subprocess.PIPE
+            sys.executable, __file__, *arguments, stdout=asyncio.subprocess.PIPE
         )
         output, _ = await process.communicate()
     assert process.returncode == 0
     assert kept < int(output) <= POOLS * kept
 
 
-async def sockets_after_requests(url: str) -> int:
+async def sockets_after_requests(url: str, nodes: int) -> int:
     """Nodes with different host names share no connection, although one server responds for all."""
-    numbers = iter(range(NODES))
+    numbers = iter(range(nodes))
 
     async def work(exchangers: list[Exchanger]) -> None:
         for number in numbers:
@@ -60,4 +63,4 @@ if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, int(sys.argv[2])))
     raise_file_limit()
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        sys.stdout.write(str(runner.run(sockets_after_requests(sys.argv[1]))))
+        sys.stdout.write(str(runner.run(sockets_after_requests(sys.argv[1], int(sys.argv[3])))))
