@@ -14,9 +14,21 @@ import pytest
 from nodegate.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, freeze, until
 from support.daemon.starting import Started, start
-from support.gateway import ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
+from support.gateway import (
+    ONE_REQUEST,
+    POLL_INTERVAL,
+    QUICK,
+    Gateway,
+    flowing,
+    quick_lab,
+    served_by,
+    unharmed,
+)
 
 pytestmark = pytest.mark.scenario
+
+SLOW_PROBES = QUICK.replace("interval = 0.25", "interval = 1.0")
+"""These tests wait for long, and no node changes meanwhile."""
 
 
 class Service:
@@ -53,9 +65,9 @@ class Service:
 
 
 @asynccontextmanager
-async def apart(lab: Lab, health: str = "") -> AsyncIterator[tuple[Gateway, Service]]:
+async def apart(lab: Lab) -> AsyncIterator[tuple[Gateway, Service]]:
     """A gateway that leaves HAProxy to a service; nothing runs yet."""
-    toml = f"[gateway]\nstart_haproxy = false\n{health}" + QUICK
+    toml = "[gateway]\nstart_haproxy = false\n" + SLOW_PROBES
     async with Gateway(lab.nodes, toml=toml, start=False) as gateway:
         service = Service(gateway)
         try:
@@ -76,7 +88,7 @@ async def test_the_gateway_serves_in_either_start_order_and_an_upgrade_of_nodega
         async with apart(lab) as (gateway, service):
             await gateway.start(ready=False)  # nodegate first: it waits for HAProxy
             await service.start()
-            await until(lambda: ready(gateway), what="the gateway is ready")
+            await until(lambda: ready(gateway), what="the gateway is ready", every=POLL_INTERVAL)
             await gateway.until_serving("iri-1", "iri-2")
             assert service.process is not None
             assert service.process.pid in gateway.haproxy_pids
@@ -84,7 +96,9 @@ async def test_the_gateway_serves_in_either_start_order_and_an_upgrade_of_nodega
             await load.start()
             await flowing(load)
             await until(
-                lambda: len(gateway.haproxy_pids) == 2, what="the worker of the empty gateway is gone"
+                lambda: len(gateway.haproxy_pids) == 2,
+                what="the worker of the empty gateway is gone",
+                every=POLL_INTERVAL,
             )
             before = gateway.haproxy_pids
             await gateway.restart()
@@ -143,7 +157,7 @@ async def test_clients_wait_for_a_haproxy_that_its_service_starts_again_and_not_
                 async with gateway.load(**ONE_REQUEST) as late:
                     return bool((await late.wait()).failed == {"refused": 1})
 
-            await until(refused, what="clients are refused")
+            await until(refused, what="clients are refused", every=POLL_INTERVAL)
 
 
 async def test_haproxy_starts_although_an_address_from_old_settings_cannot_be_bound() -> None:
@@ -173,18 +187,20 @@ async def test_a_frozen_haproxy_makes_the_gateway_unready_until_its_service_has_
             await gateway.start()
             await gateway.until_serving("iri-1")
             await until(
-                lambda: len(gateway.haproxy_pids) == 2, what="the worker of the empty gateway is gone"
+                lambda: len(gateway.haproxy_pids) == 2,
+                what="the worker of the empty gateway is gone",
+                every=POLL_INTERVAL,
             )
             freeze(gateway.haproxies()[1].pid)
 
             async def unready() -> bool:
                 return await gateway.readyz() == 503
 
-            await until(unready, what="the gateway is unready")
+            await until(unready, what="the gateway is unready", every=POLL_INTERVAL)
             assert service.process is not None
             await service.process.wait()
             await service.start()
-            await until(lambda: ready(gateway), what="the gateway is ready again")
+            await until(lambda: ready(gateway), what="the gateway is ready again", every=POLL_INTERVAL)
 
 
 async def test_the_end_of_nodegate_is_not_that_of_haproxy_and_a_second_one_is_refused() -> None:

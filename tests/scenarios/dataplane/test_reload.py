@@ -6,7 +6,17 @@ import pytest
 
 from nodegate.lab.load import Load, LoadOptions
 from support import free_port, until
-from support.gateway import Gateway, flowing, ids, quick_lab, restart_counts, served_by, unharmed
+from support.dataplane.dataplane_support import Rig
+from support.gateway import (
+    POLL_INTERVAL,
+    Gateway,
+    flowing,
+    ids,
+    quick_lab,
+    restart_counts,
+    served_by,
+    unharmed,
+)
 
 pytestmark = pytest.mark.scenario
 
@@ -32,7 +42,9 @@ async def test_the_first_node_of_a_new_pool_reloads_haproxy_with_the_reason_and_
             unharmed(answered)
             assert set(stream.report().by_node) == {"iri-1"}
             assert set(answered.by_node) == {"other"}
-            await until(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
+            await until(
+                lambda: worker not in gateway.haproxy_pids, what="the old worker is gone", every=POLL_INTERVAL
+            )
             assert gateway.haproxy_pids[0] == master
             (logged,) = [line for line in gateway.log.splitlines() if "reloading HAProxy: " in line]
             assert "the static configuration changed" in logged
@@ -50,7 +62,11 @@ async def test_changed_settings_apply_at_a_restart_without_a_failed_request() ->
                 text = gateway.config.read_text()
                 gateway.config.write_text(text.replace("[pools.main]", '[pools.main]\nbalance = "first"'))
                 await gateway.start()
-                await until(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
+                await until(
+                    lambda: worker not in gateway.haproxy_pids,
+                    what="the old worker is gone",
+                    every=POLL_INTERVAL,
+                )
                 await gateway.until_serving(*ids(lab.nodes))
 
                 async def uses_first_node() -> bool:  # on a busy machine, a retry may reach another
@@ -80,7 +96,8 @@ async def test_a_pool_is_renamed_without_a_failed_request() -> None:
 
 
 async def test_a_listen_address_in_use_is_reported_and_the_old_one_keeps_serving() -> None:
-    async with quick_lab() as lab, Gateway() as occupant:
+    async with quick_lab() as lab, Rig() as occupant:
+        (taken,) = occupant.settings.gateway.listen
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
@@ -88,10 +105,10 @@ async def test_a_listen_address_in_use_is_reported_and_the_old_one_keeps_serving
             async with gateway.load() as stream:
                 await gateway.terminate()
                 old = gateway.listen
-                gateway.listen = occupant.listen
+                gateway.listen = taken
                 await gateway.start()
                 status = await gateway.until_fault(
-                    f"{occupant.listen} is in use", "the last good configuration stays active"
+                    f"{taken} is in use", "the last good configuration stays active"
                 )
                 assert status["state"] == "impaired"
                 await lab.fault("iri-1", "refuse")  # all else goes on

@@ -35,6 +35,9 @@ max_lag = 1000
 """
 """Probes that a busy machine does not fail, and nodes that stay in service however late they are."""
 
+READ_INTERVAL = 0.2
+"""Seconds between a client's reads: five for each block."""
+
 IRI = {"X-IOTA-API-Version": "1"}
 
 
@@ -78,7 +81,7 @@ class Client:
             self.seen["back"] += number < self.top
             self.seen["null"] += block is None
             self.top = max(self.top, number)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(READ_INTERVAL)
 
 
 @asynccontextmanager

@@ -17,6 +17,7 @@ from nodegate.lab.lab import Lab, LabOptions
 from nodegate.lab.loopback import LoopbackServer
 from nodegate.model import Seconds
 from support import TEST_TIMEOUT, until
+from support.dataplane.rpc_nodes import rpc
 from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.anvil import SharedChain, needs_anvil
 
@@ -34,12 +35,8 @@ RARELY_PROBED = (
 """Each node gets a single probe, which must not time out on a busy machine."""
 
 
-def call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": call_id, "method": method, "params": params}
-
-
 def logs(first: int, last: int) -> dict[str, Any]:
-    return call("eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last)})
+    return rpc("eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last)})
 
 
 def session(client: int) -> aiohttp.ClientSession:
@@ -83,7 +80,7 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block() 
                 assert len((await post(gateway, logs(1, head), client))[1]["result"]) == head
             head = await chain.mine(without=late)
             for client in CLIENTS:
-                _, batch = await post(gateway, [logs(1, head), call("eth_chainId", call_id=2)], client)
+                _, batch = await post(gateway, [logs(1, head), rpc("eth_chainId", call_id=2)], client)
                 assert len(batch[0]["result"]) == head
             head = await chain.mine(without=late)
             for client in CLIENTS:
@@ -92,13 +89,13 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block() 
                     assert len((await socket.receive_json(timeout=TEST_TIMEOUT))["result"]) == head
 
             _, created = await post(
-                gateway, call("eth_newFilter", {"fromBlock": "0x1", "toBlock": hex(head + 1)})
+                gateway, rpc("eth_newFilter", {"fromBlock": "0x1", "toBlock": hex(head + 1)})
             )
             alone, batch, wide, filtered = await asyncio.gather(
                 post(gateway, logs(1, head + 1)),
-                post(gateway, [logs(1, head + 1), call("eth_chainId", call_id=2)]),
+                post(gateway, [logs(1, head + 1), rpc("eth_chainId", call_id=2)]),
                 post(gateway, logs(1, head + 900)),
-                post(gateway, call("eth_getFilterLogs", created["result"])),
+                post(gateway, rpc("eth_getFilterLogs", created["result"])),
             )
             assert (alone[0], wide[0]) == ("block-unavailable",) * 2
             for response in (alone[1], batch[1][0], filtered[1]):
@@ -127,7 +124,7 @@ async def test_an_absurd_receipt_does_not_make_a_late_node_count_as_having_new_b
         async with Gateway(lab.nodes, toml=unchecked) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             await lab.fault(late.id, "absurd")
-            assert late.id in await sources(gateway, call("eth_getTransactionReceipt", HASH))
+            assert late.id in await sources(gateway, rpc("eth_getTransactionReceipt", HASH))
             await lab.fault(late.id, "late", seconds=30)
             head = good.simulated.height(lab.now()) + 1
             await until(lambda: good.simulated.height(lab.now()) >= head, what="a new block")
@@ -145,7 +142,7 @@ async def test_a_busy_client_reads_its_own_writes() -> None:
 
             async def read() -> None:
                 while True:
-                    async with own.post(gateway.url, json=call("eth_syncing")) as response:
+                    async with own.post(gateway.url, json=rpc("eth_syncing")) as response:
                         await response.read()
                         reached.add(response.headers["X-Nodegate-Node"])
 
@@ -153,8 +150,8 @@ async def test_a_busy_client_reads_its_own_writes() -> None:
             try:
                 await until(lambda: len(reached) == 3, what="the client's reads are spread")
                 for nonce in range(1, 21):
-                    await post(gateway, call("eth_sendRawTransaction", TRANSACTION))
-                    _, response = await post(gateway, call("eth_getTransactionCount", ADDRESS, "pending"))
+                    await post(gateway, rpc("eth_sendRawTransaction", TRANSACTION))
+                    _, response = await post(gateway, rpc("eth_getTransactionCount", ADDRESS, "pending"))
                     assert response["result"] == hex(nonce)
             finally:
                 for reader in readers:
@@ -171,10 +168,10 @@ async def test_old_traces_go_to_the_archive_node_and_new_ones_to_all() -> None:
             await gateway.until_history(archive.id, lane="heavy.debug.archive")
 
             async def is_routed() -> bool:
-                return await sources(gateway, call("debug_traceBlockByNumber", "0x64")) == {archive.id}
+                return await sources(gateway, rpc("debug_traceBlockByNumber", "0x64")) == {archive.id}
 
             await until(is_routed, what="old traces go to the archive node")
-            assert await sources(gateway, call("debug_traceBlockByNumber", "latest")) == {
+            assert await sources(gateway, rpc("debug_traceBlockByNumber", "latest")) == {
                 archive.id,
                 pruned.id,
             }
@@ -195,13 +192,13 @@ async def test_each_method_reaches_the_nodes_that_serve_it_and_a_sequencer_gets_
             await gateway.until_history(sequencer.id, lane="write")
             row = await gateway.until_node(sequencer.id, lambda row: row["status"] == "up", "is up")
             assert row["serving"]
-            assert await sources(gateway, call("eth_sendRawTransaction", TRANSACTION)) == {sequencer.id}
-            assert await sources(gateway, call("eth_gasPrice")) == {gas.id}
-            assert await sources(gateway, call("eth_getBalance", ADDRESS, "latest")) <= {
+            assert await sources(gateway, rpc("eth_sendRawTransaction", TRANSACTION)) == {sequencer.id}
+            assert await sources(gateway, rpc("eth_gasPrice")) == {gas.id}
+            assert await sources(gateway, rpc("eth_getBalance", ADDRESS, "latest")) <= {
                 *ids(replicas),
                 gas.id,
             }
-            assert await sources(gateway, call("net_listening")) == {"provider-method"}
+            assert await sources(gateway, rpc("net_listening")) == {"provider-method"}
 
 
 async def test_a_call_with_feature_only_never_reaches_another_node() -> None:
@@ -211,12 +208,12 @@ async def test_a_call_with_feature_only_never_reaches_another_node() -> None:
         nodes = f'{declared(lab.nodes)}options = {{ features = "private" }}\n'
         async with Gateway(toml=QUICK + nodes, policy=policy) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            send = call("eth_sendRawTransaction", TRANSACTION)
+            send = rpc("eth_sendRawTransaction", TRANSACTION)
             assert await sources(gateway, send) == {relay.id}
             await lab.fault(relay.id, "refuse")
             await gateway.until_out(relay.id)
             assert await sources(gateway, send) == {"no-node"}
-            await post(gateway, [send, call("eth_call", {}, call_id=2)])
+            await post(gateway, [send, rpc("eth_call", {}, call_id=2)])
             assert not any(node.simulated.sent for node in public)  # type: ignore[attr-defined]
 
 
