@@ -14,8 +14,8 @@ from nodegate.base.text.suggestions import did_you_mean
 from nodegate.cli.nodes.naming import no_such_nodes
 from nodegate.cli.shared import output
 from nodegate.cli.shared.options import DaemonOptions, JsonOptions, parse_span
-from nodegate.cli.shared.output import SEVERITIES, Listing, ago
-from nodegate.views.events import AlertRow, AlertsDocument, SilenceRow, TestsDocument
+from nodegate.cli.shared.output import SEVERITIES, Columns, Listing, ago
+from nodegate.views.events import AlertRow, AlertsDocument, ChannelRow, RuleRow, SilenceRow, TestsDocument
 
 if TYPE_CHECKING:
     from nodegate.cli.shared.client import AdminClient
@@ -98,11 +98,9 @@ def silence(
         raise typer.BadParameter("give --node or --subject, not both")
     daemon = options.client()
     _warn(daemon, rule, node, subject)
-    if node is None:
-        pattern = subject
-    else:
-        pattern = f"node/{node}"
-    payload = {"rule": rule, "subject": pattern, "seconds": parse_span(span), "reason": reason}
+    if node is not None:
+        subject = f"node/{node}"
+    payload = {"rule": rule, "subject": subject, "seconds": parse_span(span), "reason": reason}
     row = daemon.call(SilenceRow, "POST", "alerts", "silences", document=payload)
     options.report(row, f"silence {row.id}: {row.rule} of {row.subject} until {row.until}")
 
@@ -146,80 +144,56 @@ def _state(row: AlertRow) -> str:
     return row.state
 
 
-def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
-    def word(severity: str) -> Text:
-        return Text(severity, SEVERITIES.get(severity, ""))
+def _severity(row: AlertRow | ChannelRow | RuleRow) -> Text:
+    return Text(row.severity, SEVERITIES.get(row.severity, ""))
 
+
+_ALERTS: Columns[AlertRow] = {
+    "SEVERITY": _severity,
+    "STATE": _state,
+    "RULE": lambda row: row.rule,
+    "SUBJECT": lambda row: row.subject,
+    "SINCE": lambda row: ago(row.since),
+    "TEXT": lambda row: row.text,
+}
+_SILENCES: Columns[SilenceRow] = {
+    "SILENCE": lambda row: f"{row.id} on {row.gateway}" if row.gateway else row.id,
+    "RULE": lambda row: row.rule,
+    "SUBJECT": lambda row: row.subject,
+    "UNTIL": lambda row: row.until,
+    "REASON": lambda row: row.reason,
+}
+_CHANNELS: Columns[ChannelRow] = {
+    "CHANNEL": lambda row: row.name,
+    "KIND": lambda row: row.kind,
+    "FROM": _severity,
+    "WAITING": lambda row: row.waiting,
+    "SENT": lambda row: row.delivered,
+    "DROPPED": lambda row: row.dropped,
+    "FAILING FOR": lambda row: ago(row.failing_since),
+    "ERROR": lambda row: row.error,
+}
+_RULES: Columns[RuleRow] = {
+    "RULE": lambda row: row.name,
+    "SEVERITY": _severity,
+    "ON": lambda row: ", ".join(row.on),
+    "VALUE": lambda row: _condition(row.above, row.below),
+    "HOLD S": lambda row: f"{row.hold_seconds:g}",
+    "REPEAT S": lambda row: f"{row.repeat_seconds:g}",
+    "NODE KINDS": lambda row: ", ".join(row.node_kinds),
+    "CHANNELS": lambda row: ", ".join(row.channels) or "all",
+}
+
+
+def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
     if document.alerts:
-        yield Listing(
-            ("SEVERITY", "STATE", "RULE", "SUBJECT", "SINCE", "TEXT"),
-            (
-                (
-                    word(row.severity),
-                    _state(row),
-                    row.rule,
-                    row.subject,
-                    ago(row.since),
-                    row.text,
-                )
-                for row in document.alerts
-            ),
-            below=("TEXT",),
-            spare=("STATE", "SINCE"),
-        )
+        yield Listing.of(document.alerts, _ALERTS, below=("TEXT",), spare=("STATE", "SINCE"))
     if document.silences:
-        yield Listing(
-            ("SILENCE", "RULE", "SUBJECT", "UNTIL", "REASON"),
-            (
-                (
-                    f"{row.id} on {row.gateway}" if row.gateway else row.id,
-                    row.rule,
-                    row.subject,
-                    row.until,
-                    row.reason,
-                )
-                for row in document.silences
-            ),
-            below=("REASON",),
-        )
+        yield Listing.of(document.silences, _SILENCES, below=("REASON",))
     if document.channels:
-        yield Listing(
-            ("CHANNEL", "KIND", "FROM", "WAITING", "SENT", "DROPPED", "FAILING FOR", "ERROR"),
-            (
-                (
-                    row.name,
-                    row.kind,
-                    word(row.severity),
-                    row.waiting,
-                    row.delivered,
-                    row.dropped,
-                    ago(row.failing_since),
-                    row.error,
-                )
-                for row in document.channels
-            ),
-            below=("ERROR",),
-            spare=("DROPPED",),
-        )
+        yield Listing.of(document.channels, _CHANNELS, below=("ERROR",), spare=("DROPPED",))
     if rules:
-        yield Listing(
-            ("RULE", "SEVERITY", "ON", "VALUE", "HOLD S", "REPEAT S", "NODE KINDS", "CHANNELS"),
-            (
-                (
-                    row.name,
-                    word(row.severity),
-                    ", ".join(row.on),
-                    _condition(row.above, row.below),
-                    f"{row.hold_seconds:g}",
-                    f"{row.repeat_seconds:g}",
-                    ", ".join(row.node_kinds),
-                    ", ".join(row.channels) or "all",
-                )
-                for row in document.rules
-            ),
-            below=("ON",),
-            spare=("NODE KINDS", "CHANNELS", "REPEAT S"),
-        )
+        yield Listing.of(document.rules, _RULES, below=("ON",), spare=("NODE KINDS", "CHANNELS", "REPEAT S"))
 
 
 def _condition(above: float | None, below: float | None) -> str:

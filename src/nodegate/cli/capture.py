@@ -18,7 +18,7 @@ from typer import Argument, Option
 
 from nodegate.base.text.formats import span
 from nodegate.cli.shared.options import AsJson
-from nodegate.cli.shared.output import Listing, clean, console, json_text, latency
+from nodegate.cli.shared.output import Columns, Listing, clean, console, json_text, latency
 from nodegate.errors import BadDocument, Malformed
 from nodegate.host.capture.live import FileSource, FrameSource, InterfaceSource
 from nodegate.host.capture.packets import KNOWN_LINKS
@@ -198,18 +198,9 @@ def _summary(report: Report) -> Text:
 
 def commands_listing(rows: Sequence[Row]) -> Listing:
     """A table with one row per captured API command. A command's name is red if any of its requests got no response."""
-    return Listing(
-        ("COMMAND", *COLUMNS),
-        (
-            (
-                Text(clean(row.command), "red" if row.unanswered else ""),
-                *(show(row) for show in COLUMNS.values()),
-            )
-            for row in rows
-        ),
-        right=tuple(COLUMNS),
-        spare=("OUT", "IN", "P90", "CLIENTS", "MAX", "ERRORS", "P50"),
-    )
+    name: Columns[Row] = {"COMMAND": lambda row: Text(clean(row.command), "red" if row.unanswered else "")}
+    spare = ("OUT", "IN", "P90", "CLIENTS", "MAX", "ERRORS", "P50")
+    return Listing.of(rows, name | COLUMNS, right=tuple(COLUMNS), spare=spare)
 
 
 def _requests_listing(singles: Sequence[RequestRow]) -> Listing:
@@ -245,7 +236,7 @@ def _bytes(total: int, count: int) -> str:
     return f"{mean / 1000:.1f} kB"
 
 
-COLUMNS: dict[str, Callable[[Row], str | None]] = {
+COLUMNS: Columns[Row] = {
     "CALLS": lambda row: f"{row.calls:,}",
     "ANSWERED": lambda row: f"{row.answered:,}",
     "UNANSWERED": lambda row: f"{row.unanswered:,}",

@@ -9,8 +9,8 @@ from typer import Argument, Option
 
 from nodegate.cli.shared import output
 from nodegate.cli.shared.options import JsonOptions, parse_span
-from nodegate.cli.shared.output import Listing, number
-from nodegate.views.policy import BanRow, BansLifted, ClientsDocument
+from nodegate.cli.shared.output import Columns, Listing, number
+from nodegate.views.policy import BanRow, BansLifted, ClientRow, ClientsDocument
 
 clients = typer.Typer(invoke_without_command=True)
 
@@ -85,24 +85,17 @@ def unban(
 
 
 def _clients(document: ClientsDocument) -> Listing:
-    numbers = ("COST 1 MIN", "COST 10 S", "REQUESTS", "IN 10 S", "AT ONCE", "REFUSED 1 MIN")
-    some_open = document.open is not None and document.open.total > 0
-    return Listing(
-        ("CLIENT", "KIND", *numbers, "BANNED UNTIL", *(["OPEN"] if some_open else [])),
-        (
-            (
-                row.client,
-                row.kind,
-                *map(
-                    number,
-                    (row.cost_1m, row.cost_10s, row.requests, row.rate_10s, row.concurrent, row.refused),
-                ),
-                row.banned_until,
-                *([None if row.open is None else row.open.text] if some_open else []),
-            )
-            for row in document.clients
-        ),
-        right=numbers,
-        below=("OPEN",),
-        spare=("IN 10 S", "KIND", "COST 10 S", "AT ONCE", "REQUESTS"),
-    )
+    numbers: Columns[ClientRow] = {
+        "COST 1 MIN": lambda row: number(row.cost_1m),
+        "COST 10 S": lambda row: number(row.cost_10s),
+        "REQUESTS": lambda row: number(row.requests),
+        "IN 10 S": lambda row: number(row.rate_10s),
+        "AT ONCE": lambda row: number(row.concurrent),
+        "REFUSED 1 MIN": lambda row: number(row.refused),
+    }
+    columns: Columns[ClientRow] = {"CLIENT": lambda row: row.client, "KIND": lambda row: row.kind, **numbers}
+    columns["BANNED UNTIL"] = lambda row: row.banned_until
+    if document.open is not None and document.open.total > 0:
+        columns["OPEN"] = lambda row: None if row.open is None else row.open.text
+    spare = ("IN 10 S", "KIND", "COST 10 S", "AT ONCE", "REQUESTS")
+    return Listing.of(document.clients, columns, right=tuple(numbers), below=("OPEN",), spare=spare)

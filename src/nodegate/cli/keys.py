@@ -129,23 +129,18 @@ def list_keys(*, options: JsonOptions) -> None:
     if not document.keys:
         output.note("there are no API keys; `nodegate keys add NAME` creates one")
         return
-    rows = (
-        (
-            row.name,
-            row.status,
-            row.plan,
-            _secret(row),
-            views.of_quota(row.calls_today, row.calls_per_day),
-            views.of_quota(row.calls_this_month, row.calls_per_month),
-            _expires(row),
-            row.note,
-        )
-        for row in document.keys
-    )
-    names = ("NAME", "STATE", "PLAN", "SECRET", "TODAY", "THIS MONTH", "EXPIRES", "NOTE")
-    output.show(
-        output.Listing(names, rows, right=names[4:6], below=("NOTE",), spare=("EXPIRES", "SECRET", "PLAN"))
-    )
+    columns: output.Columns[views.KeyRow] = {
+        "NAME": lambda row: row.name,
+        "STATE": lambda row: row.status,
+        "PLAN": lambda row: row.plan,
+        "SECRET": _secret,
+        "TODAY": lambda row: views.of_quota(row.calls_today, row.calls_per_day),
+        "THIS MONTH": lambda row: views.of_quota(row.calls_this_month, row.calls_per_month),
+        "EXPIRES": _expires,
+        "NOTE": lambda row: row.note,
+    }
+    layout = {"right": ("TODAY", "THIS MONTH"), "below": ("NOTE",), "spare": ("EXPIRES", "SECRET", "PLAN")}
+    output.show(output.Listing.of(document.keys, columns, **layout))
 
 
 def _secret(row: views.KeyRow) -> str:

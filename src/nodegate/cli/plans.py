@@ -43,18 +43,14 @@ def list_plans(*, options: JsonOptions) -> None:
     if not document.plans:
         output.note("there are no plans; `nodegate plans add NAME` creates one")
         return
-    rows = (
-        (
-            row.name,
-            output.number(row.keys),
-            ", ".join(describe_quotas(row)) or None,
-            ", ".join(describe(row, RATE_LIMIT)) or None,
-            row.note,
-        )
-        for row in document.plans
-    )
-    names = ("NAME", "KEYS", "QUOTA", "RATE LIMIT", "NOTE")
-    output.show(output.Listing(names, rows, right=("KEYS",), below=("NOTE",)))
+    columns: output.Columns[KeyPlanRow] = {
+        "NAME": lambda row: row.name,
+        "KEYS": lambda row: output.number(row.keys),
+        "QUOTA": lambda row: ", ".join(describe_quotas(row)),
+        "RATE LIMIT": lambda row: ", ".join(describe(row, RATE_LIMIT)),
+        "NOTE": lambda row: row.note,
+    }
+    output.show(output.Listing.of(document.plans, columns, right=("KEYS",), below=("NOTE",)))
 
 
 @plans.command("show")

@@ -44,23 +44,19 @@ def show(
     document = options.call(views.RegistrationsDocument, "GET", "registrations", state=only or None)
     if options.printed(document):
         return
-    rows = [
-        (
-            row.id,
-            f"{row.state}, paused" if row.paused else row.state,
-            row.email,
-            row.node,
-            row.url,
-            row.address,
-            row.weight,
-            row.ended_at or row.confirmed_at or row.created_at,
-        )
-        for row in document.registrations
-    ]
-    if rows:
-        names = ("ID", "STATE", "OWNER", "NODE", "URL", "ADDRESS", "WEIGHT", "SINCE")
+    columns: output.Columns[views.RegistrationRow] = {
+        "ID": lambda row: row.id,
+        "STATE": lambda row: f"{row.state}, paused" if row.paused else row.state,
+        "OWNER": lambda row: row.email,
+        "NODE": lambda row: row.node,
+        "URL": lambda row: row.url,
+        "ADDRESS": lambda row: row.address,
+        "WEIGHT": lambda row: row.weight,
+        "SINCE": lambda row: row.ended_at or row.confirmed_at or row.created_at,
+    }
+    if rows := document.registrations:
         spare = ("WEIGHT", "ADDRESS", "SINCE")
-        output.show(output.Listing(names, rows, right=("WEIGHT",), below=("URL", "OWNER"), spare=spare))
+        output.show(output.Listing.of(rows, columns, right=("WEIGHT",), below=("URL", "OWNER"), spare=spare))
     elif only is None:
         output.note("there are no registrations")
     else:

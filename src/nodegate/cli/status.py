@@ -18,7 +18,7 @@ from nodegate.cli.shared.audit import record_change
 from nodegate.cli.shared.connection import find_daemon, has_daemon, read_state_file
 from nodegate.cli.shared.fleet import pool_notes, pools_listing
 from nodegate.cli.shared.options import JsonOptions, State
-from nodegate.cli.shared.output import Listing
+from nodegate.cli.shared.output import Columns, Listing
 from nodegate.daemon.state import StateDir, default_state_dir
 from nodegate.errors import NodegateError
 from nodegate.monitoring.telemetry.events import Kind
@@ -138,24 +138,18 @@ def faults_of(document: GatewaysDocument) -> list[str]:
 
 def _gateways(document: GatewaysDocument) -> Listing:
     """One row per gateway; a star marks this one."""
-    return Listing(
-        ("GATEWAY", "CLIENTS", "ADMIN", "VERSION", "STATE", "SINCE", "POLICIES", "WHY"),
-        (
-            (
-                f"{row.name}{' *' if row.this else ''}",
-                host_port(row.address or "-", row.port),
-                row.admin,
-                row.version,
-                "alive" if row.alive else "dead",
-                row.since,
-                _policies(row),
-                row.why,
-            )
-            for row in document.gateways
-        ),
-        below=("WHY", "POLICIES"),
-        spare=("VERSION", "SINCE", "ADMIN"),
-    )
+    columns: Columns[GatewayRow] = {
+        "GATEWAY": lambda row: f"{row.name}{' *' if row.this else ''}",
+        "CLIENTS": lambda row: host_port(row.address or "-", row.port),
+        "ADMIN": lambda row: row.admin,
+        "VERSION": lambda row: row.version,
+        "STATE": lambda row: "alive" if row.alive else "dead",
+        "SINCE": lambda row: row.since,
+        "POLICIES": _policies,
+        "WHY": lambda row: row.why,
+    }
+    spare = ("VERSION", "SINCE", "ADMIN")
+    return Listing.of(document.gateways, columns, below=("WHY", "POLICIES"), spare=spare)
 
 
 def _policies(row: GatewayRow) -> str:

@@ -8,7 +8,7 @@ from typer import Argument
 
 from nodegate.cli.shared import options, output
 from nodegate.cli.shared.options import JsonOptions
-from nodegate.cli.shared.output import Listing
+from nodegate.cli.shared.output import Columns, Listing
 
 
 def node_errors(
@@ -23,7 +23,7 @@ def node_errors(
 
     Message and data are patterns, which you can copy into an entry. The counts start with the daemon.
     """
-    from nodegate.views.calls import UnmatchedErrorsDocument
+    from nodegate.views.calls import UnmatchedErrorRow, UnmatchedErrorsDocument
 
     document = options.call(UnmatchedErrorsDocument, "GET", "unmatched-errors")
     chosen = tuple(row for row in document.errors if not node_ids or row.node in node_ids)
@@ -32,16 +32,12 @@ def node_errors(
     if not chosen:
         output.note("no unmatched errors")
         return
-    rows = (
-        (
-            row.node,
-            f"{row.count:,}",
-            row.last_at,
-            "" if row.code is None else str(row.code),
-            row.message,
-            row.data,
-        )
-        for row in chosen
-    )
-    columns = ("NODE", "COUNT", "LAST", "CODE", "MESSAGE", "DATA")
-    output.show(Listing(columns, rows, right=("COUNT", "CODE"), below=("MESSAGE", "DATA")))
+    columns: Columns[UnmatchedErrorRow] = {
+        "NODE": lambda row: row.node,
+        "COUNT": lambda row: f"{row.count:,}",
+        "LAST": lambda row: row.last_at,
+        "CODE": lambda row: row.code,
+        "MESSAGE": lambda row: row.message,
+        "DATA": lambda row: row.data,
+    }
+    output.show(Listing.of(chosen, columns, right=("COUNT", "CODE"), below=("MESSAGE", "DATA")))

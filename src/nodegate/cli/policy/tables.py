@@ -9,10 +9,10 @@ from rich.table import Table
 from rich.text import Text
 
 from nodegate.cli.policy.sources import ResolvedPolicy
-from nodegate.cli.shared.output import Listing, cell, console, note, number
+from nodegate.cli.shared.output import Columns, Listing, cell, console, note, number
 from nodegate.policy.difference import format_client_limits, format_price, format_rate, is_open
 from nodegate.policy.values import Method, Policy, Rate
-from nodegate.views.policy import PolicyHistory
+from nodegate.views.policy import PolicyHistory, PolicyRevision
 
 EFFECTS: Mapping[str, str] = {
     "opens": "yellow",
@@ -111,20 +111,16 @@ def print_differences(rows: Sequence[Mapping[str, str]]) -> None:
 
 
 def history_listing(history: PolicyHistory) -> Listing:
-    rows = [
-        (
-            each.revision,
-            (each.at or "-")[:19].replace("T", " "),
-            each.version,
-            each.source,
-            f"{each.actor or '-'}{each.gateway and f' on {each.gateway}'}",
-            "; ".join(filter(None, ("active" if each.revision == history.active else "", each.reason))),
-        )
-        for each in history.revisions
-    ]
-    return Listing(
-        ("REVISION", "APPLIED", "VERSION", "SOURCE", "BY", "NOTE"), rows, below=("BY",), spare=("VERSION",)
-    )
+    marks = {history.active: "active"}
+    columns: Columns[PolicyRevision] = {
+        "REVISION": lambda row: row.revision,
+        "APPLIED": lambda row: (row.at or "-")[:19].replace("T", " "),
+        "VERSION": lambda row: row.version,
+        "SOURCE": lambda row: row.source,
+        "BY": lambda row: f"{row.actor or '-'}{row.gateway and f' on {row.gateway}'}",
+        "NOTE": lambda row: "; ".join(filter(None, (marks.get(row.revision), row.reason))),
+    }
+    return Listing.of(history.revisions, columns, below=("BY",), spare=("VERSION",))
 
 
 def tallies_listing(title: str, tallies: Mapping[str, Mapping[str, Any]]) -> Listing:

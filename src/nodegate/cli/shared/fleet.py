@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from rich.text import Text
 
 from nodegate.base.net.addresses import host_port
 from nodegate.base.text.formats import money, named_chain, owner_text, ownership_text, span
-from nodegate.cli.shared.output import Listing, ago, latency, number
+from nodegate.cli.shared.output import Columns, Listing, ago, latency, number
 from nodegate.model import Intent, Source, Status
 from nodegate.settings.labels import format_labels
 
@@ -42,7 +42,7 @@ def _min_quota_left(row: NodeRow) -> str | None:
     return f"{share:.0%}"
 
 
-_NODES: Mapping[str, Callable[[NodeRow], object]] = {
+_NODES: Columns[NodeRow] = {
     "ID": lambda row: row.id,
     "URL": lambda row: row.url,
     "POOL": lambda row: row.pool,
@@ -74,25 +74,10 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
         "COST": any(row.usage and row.usage.cost_this_month for row in rows),
     }
     columns = {name: show for name, show in _NODES.items() if visible.get(name, True)}
-    return Listing(
-        tuple(columns),
-        (tuple(show(row) for show in columns.values()) for row in rows),
-        right=("HEIGHT", "LAG", "LATENCY", "REQUESTS", "QUOTA LEFT", "COST", "SINCE"),
-        below=("REASONS", "URL", "LABELS"),
-        spare=(
-            "OWNERSHIP",
-            "REQUESTS",
-            "LATENCY",
-            "KIND",
-            "POOL",
-            "HEIGHT",
-            "TIER",
-            "LAG",
-            "SINCE",
-            "COST",
-            "QUOTA LEFT",
-        ),
-    )
+    right = ("HEIGHT", "LAG", "LATENCY", "REQUESTS", "QUOTA LEFT", "COST", "SINCE")
+    details = ("OWNERSHIP", "REQUESTS", "LATENCY", "KIND", "POOL", "HEIGHT", "TIER", "LAG", "SINCE")
+    spare = (*details, "COST", "QUOTA LEFT")
+    return Listing.of(rows, columns, right=right, below=("REASONS", "URL", "LABELS"), spare=spare)
 
 
 def pools_listing(rows: Sequence[PoolRow]) -> Listing:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import typer
 from pydantic import TypeAdapter, ValidationError
@@ -79,14 +79,12 @@ def table(
     return made
 
 
-def ago(moment: str | None, now: float | None = None) -> str | None:
-    """Format the time since an ISO 8601 timestamp. `now` is Unix time, by default from the local clock."""
+def ago(moment: str | None) -> str | None:
+    """Format the time since an ISO 8601 timestamp."""
     if moment is None:
         return None
     then = datetime.fromisoformat(moment).timestamp()
-    if now is None:
-        now = time.time()
-    return span(now - then)
+    return span(time.time() - then)
 
 
 def number(value: int | None) -> str | None:
@@ -129,6 +127,10 @@ def confirm() -> None:
         raise Unsafe("nothing is changed")
 
 
+R = TypeVar("R")
+Columns = dict[str, Callable[[R], object]]
+"""By each column's heading, the function that returns a row's cell."""
+
 GAP = "  "
 MAX_STYLED_ROWS = 1000
 """Listings with more rows are printed without colours, for speed: they are read with `grep` or `less`."""
@@ -158,6 +160,11 @@ class Listing:
         self._texts = [tuple(map(_plain, row)) for row in self._rows]
         columns = zip(names, *self._texts, strict=True)
         self._widths = {column[0]: max(map(cell_len, column)) for column in columns}
+
+    @classmethod
+    def of(cls, rows: Iterable[R], columns: Columns[R], **layout: Sequence[str]) -> Listing:
+        """A listing with one line for each of the `rows`. `layout` may have `right`, `below` and `spare`."""
+        return cls(tuple(columns), ([show(row) for show in columns.values()] for row in rows), **layout)
 
     def __len__(self) -> int:
         return len(self._rows)
