@@ -19,7 +19,7 @@ from typer import Argument, Option
 from nodegate.base.net.addresses import WILDCARDS, is_loopback
 from nodegate.cli.policy.sources import SHIPPED, resolve_policy
 from nodegate.cli.shared.kinds import use_gateway_kinds
-from nodegate.cli.shared.options import JsonOptions, node_ids, pools
+from nodegate.cli.shared.options import JsonOptions, errors_at, node_ids, pools
 from nodegate.cli.shared.plain import clean, note
 from nodegate.compare.pool import Pool, chosen_nodes
 from nodegate.compare.run import OTHER, Finding, Report
@@ -127,11 +127,9 @@ def _policy(report: Report, options: JsonOptions) -> Policy:
 
 
 def _typed(url: str, option: str) -> Node:
-    try:
+    with errors_at(option):
         node = typed_node(url)
         return replace(node, url=checked_node_url(node.url))
-    except ValueError as error:
-        raise BadDocument.at(option, str(error)) from error
 
 
 def _gateway_target(url: str, wanted: CompareOptions, options: JsonOptions) -> Target:

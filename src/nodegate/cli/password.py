@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from nodegate.base.files.text import UnusableFile, text_of
+from nodegate.base.files.text import text_of
 from nodegate.cli.shared.audit import record_change
-from nodegate.cli.shared.options import State
+from nodegate.cli.shared.options import State, errors_at
 from nodegate.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.errors import BadDocument, NotFound, Refused
 from nodegate.model.access import PASSWORD_ROLES, Role
@@ -54,10 +54,8 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
             value_proc=good,
         )
     else:
-        try:
+        with errors_at("standard input"):
             text = text_of(sys.stdin.buffer.readline()).rstrip("\r\n")
-        except UnusableFile as error:
-            raise error.of("standard input") from error
     was_set = parsed_role in known.hashes()
     known.put(parsed_role, text)
     action = "replaced" if was_set else "set"

@@ -13,7 +13,8 @@ import typer
 from typer import Option
 
 from nodegate.base.files.private import write_private
-from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.files.text import read_text
+from nodegate.cli.shared.options import errors_at
 from nodegate.cli.up import ConfigFile
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.host.copies import keep_copy
@@ -28,6 +29,7 @@ from nodegate.render.systemd import Host, render_systemd
 from nodegate.settings.checks import checked_address
 from nodegate.settings.load import load_settings
 
+CountedPool = Annotated[str | None, Option(help="Count only the nodes of this pool (default: all pools).")]
 Output = Annotated[
     Path | None,
     Option("--output", "-o", metavar="DIR", help="Directory to write the files to (default: print them)."),
@@ -87,9 +89,7 @@ def keepalived(
         bool, Option("--preempt/--no-preempt", help="Let a recovered gateway take the virtual IP back.")
     ] = False,
     ready: Annotated[int, Option(help="Minimum healthy nodes for a gateway to keep the virtual IP.")] = 1,
-    pool: Annotated[
-        str | None, Option(help="Count only the nodes of this pool (default: all pools).")
-    ] = None,
+    pool: CountedPool = None,
     name: Annotated[
         str, Option(help="Name of the VRRP instance, and of this host in keepalived's log.")
     ] = "nodegate",
@@ -153,9 +153,7 @@ def dns(
     ready: Annotated[
         int, Option(min=0, help="Minimum healthy nodes for a gateway to appear in DNS responses.")
     ] = 1,
-    pool: Annotated[
-        str | None, Option(help="Count only the nodes of this pool (default: all pools).")
-    ] = None,
+    pool: CountedPool = None,
     ttl: Annotated[int, Option(min=5, max=3600, metavar="SECONDS", help="TTL of the DNS records.")] = 30,
     listen: Annotated[
         list[str] | None,
@@ -171,10 +169,8 @@ def dns(
     One host name then resolves to each client's nearest healthy gateway. Each gateway must have `gateway.health`
     set to an address that the name servers can reach.
     """
-    try:
+    with errors_at("command line", "--gateway"):
         sites = [parse_site(text) for text in gateway]
-    except ValueError as error:
-        raise BadDocument.at("command line", str(error), key="--gateway") from None
     pairs = [text.rpartition("=") for text in network or ()]
     geodns = NearestGateway(
         host=host.lower().rstrip("."),
@@ -256,13 +252,8 @@ def systemd(
     --config file.
     """
     gateway = load_settings(config, os.environ).gateway
-    if program:
-        executable = Path(program)
-    else:
-        executable = own_program()
-    file = CONFIG
-    if config:
-        file = config.absolute()
+    executable = Path(program or own_program())
+    file = (config or CONFIG).absolute()
     for option, path, needed in (("--program", executable, executable), ("--config", file, file.parent)):
         if closed := closed_to(user, needed):
             message = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"
@@ -329,10 +320,8 @@ def _health(given: str | None, config: ConfigFile) -> str:
     if found is None:
         message = 'set gateway.health = "127.0.0.1:9781" in nodegate.toml and name the file with --config'
         raise BadDocument.at("command line", message, key="--health")
-    try:
+    with errors_at("command line", "--health"):
         return checked_address(found)
-    except ValueError as error:
-        raise BadDocument.at("command line", str(error), key="--health") from error
 
 
 def _key(file: Path | None) -> str:
@@ -340,10 +329,8 @@ def _key(file: Path | None) -> str:
     bare key or an `encrypt = "KEY"` line, as `nodegate render consul` writes it."""
     if file is None:
         return base64.b64encode(secrets.token_bytes(32)).decode()
-    try:
+    with errors_at(file):
         lines = [line.strip() for line in read_text(file).splitlines()]
-    except UnusableFile as error:
-        raise error.of(file) from error
     found = [line for line in lines if line and not line.startswith("#")]
     if len(found) == 1:
         return found[0].removeprefix("encrypt").lstrip(" =").strip('"')

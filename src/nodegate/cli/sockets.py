@@ -16,6 +16,7 @@ from rich.table import Table
 from rich.text import Text
 from typer import Option
 
+from nodegate.cli.shared.options import errors_at
 from nodegate.cli.shared.output import console
 from nodegate.errors import BadDocument
 from nodegate.host.exporter import registry_of, serving
@@ -135,10 +136,8 @@ def _write_metrics(gauge: Gauge, textfile: Path | None) -> int:
 def _serve(gauge: Gauge, address: str) -> None:
     from nodegate.settings.checks import checked_address
 
-    try:
+    with errors_at("command line", "--serve"):
         checked_address(address)
-    except ValueError as error:
-        raise BadDocument.at("command line", str(error), key="--serve") from None
     with serving(gauge, address, fault="cannot listen on") as url:
         print(f"nodegate: metrics at {url}", file=sys.stderr, flush=True)
         threading.Event().wait()

@@ -12,7 +12,7 @@ from typer import Argument, Option
 from nodegate.base.net.addresses import is_ipv6, url_host_port
 from nodegate.cli.join.choices import matching_pool, public_url
 from nodegate.cli.join.membership import Application, NotAccepted, withdraw
-from nodegate.cli.shared.options import DaemonOptions, parse_span, pools
+from nodegate.cli.shared.options import DaemonOptions, errors_at, parse_span, pools
 from nodegate.cli.shared.output import note
 from nodegate.errors import BadDocument, NotFound, Unavailable
 from nodegate.nodes.joining.messages import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
@@ -182,7 +182,5 @@ def _page_url(text: str) -> str:
 
 
 def _checked(option: str, check: Callable[[str], str], text: str) -> str:
-    try:
+    with errors_at(option):
         return check(text.strip())
-    except ValueError as error:
-        raise BadDocument.at(option, str(error)) from error

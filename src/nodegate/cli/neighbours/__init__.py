@@ -15,8 +15,8 @@ from typer import Argument, Option
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.neighbours import table
 from nodegate.cli.shared import output
-from nodegate.cli.shared.options import AsJson, DaemonOptions, parse_span
-from nodegate.errors import BadDocument, NodegateError, Refused, Unavailable
+from nodegate.cli.shared.options import AsJson, DaemonOptions, errors_at, parse_span
+from nodegate.errors import NodegateError, Refused, Unavailable
 from nodegate.host.neighbours import store
 from nodegate.host.neighbours.files import KEYS, Edit, apply_edit
 from nodegate.host.neighbours.watch import WatchOptions
@@ -77,10 +77,8 @@ class NodeOptions:
     def open(self) -> Node:
         """Create a client for the node. Raises BadDocument for an invalid URL or token, and Refused or Unavailable if
         the token file cannot be read."""
-        try:
+        with errors_at("--node"):
             validated = checked_url(self.node if "://" in self.node else f"http://{self.node}")
-        except ValueError as error:
-            raise BadDocument.at("--node", str(error)) from error
         return node(self.kind, validated, jwt=_token(self.jwt_file), timeout=self.timeout)
 
     def do(self, act: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
@@ -220,10 +218,8 @@ def watch_neighbours(
         interval=Seconds(interval), grace=silence, remove_dead=remove_dead, keep=keep, file=file
     )
     if serve is not None:
-        try:
+        with errors_at("--serve"):
             checked_address(serve)
-        except ValueError as error:
-            raise BadDocument.at("--serve", str(error)) from error
     seconds = None
     if span is not None:
         seconds = parse_span(span)
@@ -250,10 +246,8 @@ def _token(file: Path | None) -> str | None:
         raise Unavailable(f"{file}: {error}") from error
     if file is None and not text.strip():
         return None
-    try:
+    with errors_at("--jwt-file" if file else JWT_VARIABLE):
         return validate_token(text)
-    except ValueError as error:
-        raise BadDocument.at("--jwt-file" if file else JWT_VARIABLE, str(error)) from error
 
 
 def _change(

@@ -21,7 +21,7 @@ from nodegate.base.files import write
 from nodegate.base.files.text import UnusableFile, read_text
 from nodegate.cli.nodes.changing import warn_duplicate_addresses
 from nodegate.cli.shared import output
-from nodegate.cli.shared.options import DaemonOptions, JsonOptions
+from nodegate.cli.shared.options import DaemonOptions, JsonOptions, errors_at
 from nodegate.cli.shared.waiting import note_on_interrupt
 from nodegate.daemon.clock import SteadyClock
 from nodegate.errors import BadDocument, Fault
@@ -236,10 +236,8 @@ def _read_file(
     from nodegate.nodes.records.lists.read import FORMS, form_of, read_list
 
     name = "standard input" if file == "-" else file
-    try:
+    with errors_at(name):
         text = read_text(Path(file))
-    except UnusableFile as error:
-        raise error.of(name) from error
     form = choose_format(given, FORMS) or form_of(text, file)
     if kind is None and form == "plain":
         from nodegate.cli.shared.detection import with_kinds_in

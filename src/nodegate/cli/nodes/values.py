@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 from typer import Option
 
+from nodegate.cli.shared.options import errors_at
 from nodegate.errors import BadDocument
 from nodegate.model import Ownership
 
@@ -61,10 +62,8 @@ def label_pairs(pairs: list[str] | None) -> dict[str, str]:
     """Parse `--label` options. Raises BadDocument."""
     from nodegate.settings.labels import parse_labels
 
-    try:
+    with errors_at("--label"):
         return parse_labels(pairs or ())
-    except ValueError as error:
-        raise BadDocument.at("--label", str(error)) from error
 
 
 def format_value(name: str, value: object) -> str:

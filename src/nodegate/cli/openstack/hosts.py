@@ -61,10 +61,7 @@ def hosts(
     Other lines are not changed. The exit code is 7 if a server was skipped because its name is taken or it has no
     address.
     """
-    if rename:
-        rules = tuple(map(hostsfile.parse_rule, rename))
-    else:
-        rules = hostsfile.DEFAULT_RULES
+    rules = tuple(map(hostsfile.parse_rule, rename or ())) or hostsfile.DEFAULT_RULES
     tag = name or cloud or "undercloud"
 
     def fetch_entries() -> hostsfile.Entries:
@@ -157,7 +154,7 @@ def _finish(update: Update) -> None:
     for line in (*update.problems, update.summary):
         if line:
             output.note(line)
-    if update.differs or update.problems:
-        if update.differs:
-            raise typer.Exit(EXIT_OUT_OF_DATE)
+    if update.differs:
+        raise typer.Exit(EXIT_OUT_OF_DATE)
+    if update.problems:
         raise typer.Exit(Conflict.exit_code)

@@ -9,8 +9,9 @@ from typing import Annotated, Literal
 import typer
 from typer import Option
 
-from nodegate.base.files.text import UnusableFile, read_text
+from nodegate.base.files.text import read_text
 from nodegate.cli.shared import output
+from nodegate.cli.shared.options import errors_at
 from nodegate.openstack.domains import FORMATS, Power, machines_on
 
 POWER_PANEL = "Power settings (ironic, instackenv)"
@@ -56,10 +57,8 @@ def macs(
     """
     power = Power(type=pm_type, address=pm_addr, port=pm_port, user=pm_user)
     if pm_password_file is not None:
-        try:
+        with errors_at(pm_password_file, "--pm-password-file"):
             power = replace(power, password=read_text(pm_password_file).strip())
-        except UnusableFile as error:
-            raise error.of(pm_password_file, "--pm-password-file") from error
     found = machines_on(connect, network, match)
     if not found:
         output.note(f"no domain at {connect} matches {match!r} and has an interface on {network!r}")

@@ -14,7 +14,7 @@ from typer import Option
 
 from nodegate.base.files.text import UnusableFile, read_bytes, text_of
 from nodegate.base.net.addresses import host_port
-from nodegate.cli.shared.options import gateway_variable
+from nodegate.cli.shared.options import errors_at, gateway_variable
 from nodegate.model import Seconds
 from nodegate.openstack.cloud import connect
 from nodegate.openstack.instance import Template
@@ -89,10 +89,8 @@ def _encode_user_data(path: Path | None) -> str | None:
     `#!`) is normalised: a byte-order mark would make cloud-init ignore it, and CRLF breaks scripts."""
     if path is None:
         return None
-    try:
+    with errors_at(path, "--user-data"):
         raw = read_bytes(path)
-    except UnusableFile as error:
-        raise error.of(path, "--user-data") from error
     with suppress(UnusableFile):  # binary data, such as an archive, stays as it is
         text = text_of(raw)
         if text.startswith("#"):

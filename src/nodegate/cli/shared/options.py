@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
@@ -13,6 +14,7 @@ import typer
 from pydantic import BaseModel
 from typer import Option
 
+from nodegate.base.files.text import UnusableFile
 from nodegate.cli.shared.plain import note, print_json
 from nodegate.errors import BadDocument, NodegateError
 
@@ -108,6 +110,17 @@ class JsonOptions(DaemonOptions):
         """Report a result: `document` with --json, otherwise `text`."""
         if not self.printed(document):
             note(text)
+
+
+@contextmanager
+def errors_at(source: Path | str, key: str = "") -> Iterator[None]:
+    """Turn a ValueError into BadDocument at `source`, the option or the file that the invalid value came from."""
+    try:
+        yield
+    except UnusableFile as error:
+        raise error.of(source, key) from error
+    except ValueError as error:
+        raise BadDocument.at(str(source), str(error), key=key) from error
 
 
 def span_seconds(text: str) -> float | None:
