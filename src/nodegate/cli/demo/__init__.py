@@ -69,9 +69,8 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
         show = _Lines(quiet=as_json)
     paid = story == "providers"
     show.line(f"starting {'four' if paid else 'five'} simulated nodes and a gateway …")
-    stage_options: dict[str, Any] = {}
-    if paid:
-        stage_options = {"nodes": 4, "account": ACCOUNT}
+    nodes = 4 if paid else 5
+    account = ACCOUNT if paid else None
     with demo_directory() as directory:
         events: list[DemoEvent] = []
 
@@ -79,7 +78,9 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
             events.append(event)
             show.event(event)
 
-        async with staged(directory, kind, on_event, default_ports=not once, **stage_options) as stage:
+        async with staged(
+            directory, kind, on_event, nodes=nodes, account=account, default_ports=not once
+        ) as stage:
             fault = ""
             with show:
                 watching = asyncio.create_task(_watch(stage, show))
@@ -182,12 +183,8 @@ class _Lines:
         self.console.print()
         style = "bold green" if document["ok"] else "bold red"
         self.console.print(Text(summary, style=style))
-        self.console.print(
-            Text(
-                f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: "
-                + ", ".join(f"{name} {count}" for name, count in requests["by_node"].items())
-            )
-        )
+        by_node = ", ".join(f"{name} {count}" for name, count in requests["by_node"].items())
+        self.line(f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: {by_node}")
         if "costs" in document:
             costs = tuple(NodeCosts.model_validate(node) for node in document["costs"])
             self.console.print(methods_listing(costs))

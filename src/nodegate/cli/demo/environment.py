@@ -197,13 +197,9 @@ class DemoGateway:
     async def _run(self, *arguments: str, output: int | IO[bytes]) -> asyncio.subprocess.Process:
         """Start `nodegate` without NODEGATE_* variables: the demo must not touch the user's real gateway."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("NODEGATE_")}
+        command = [sys.executable, "-m", "nodegate", *arguments, "--state", str(self.state)]
         return await asyncio.create_subprocess_exec(
-            sys.executable,
-            "-m",
-            "nodegate",
-            *arguments,
-            "--state",
-            str(self.state),
+            *command,
             env=environment,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=output,
@@ -476,7 +472,6 @@ async def staged(
         subscribers = None
         if kind == "evm" and provider is None:
             subscribers = Subscribers(gateway.url)
-        if subscribers is not None:
             running.push_async_callback(subscribers.stop)
             await subscribers.start()
         yield Stage(

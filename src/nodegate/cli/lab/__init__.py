@@ -298,10 +298,8 @@ def _parse_parameter(text: str) -> tuple[str, float | int | str]:
             "command line", f"{text!r} is not KEY=VALUE, such as milestones=20", key="--with"
         )
     for read in (int, float):
-        try:
+        with suppress(ValueError):
             return key, read(value)
-        except ValueError:
-            continue
     return key, value
 
 

@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 from pydantic import TypeAdapter, ValidationError
@@ -149,11 +149,7 @@ def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: Jso
         text = document.text
     else:
         text = f'kind = "{kind}"\n{document.text}'
-    _print_applied(
-        options,
-        options.call(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
-        removed,
-    )
+    _change(options, "PUT", kind, document={"toml": text, "file": str(file)}, removed=removed)
 
 
 @policy.command("trust")
@@ -175,8 +171,7 @@ def trust(
     text = options.call(PolicyDetail, "GET", "policies", kind).toml or f'kind = "{kind}"\n'
     trusted = parse(text, file="policy").data.get("client", {}).get("trusted", [])
     text = with_values(text, {"client": {"trusted": list(dict.fromkeys([*trusted, network]))}})
-    document = {"toml": text, "file": "policy"}
-    _print_applied(options, options.call(PolicyApplied, "PUT", "policies", kind, document=document))
+    _change(options, "PUT", kind, document={"toml": text, "file": "policy"})
 
 
 @policy.command("reset")
@@ -192,7 +187,7 @@ def reset(
     """
     if output.is_interactive():
         confirm_replacement(kind, None, options, yes=yes)
-    _print_applied(options, options.call(PolicyApplied, "DELETE", "policies", kind))
+    _change(options, "DELETE", kind)
 
 
 @policy.command("export")
@@ -249,10 +244,7 @@ def rollback(
     if found.toml is not None:
         document = parse(found.toml, file=found.source)
     removed = confirm_replacement(kind, document, options, yes=yes)
-    body = {"revision": found.revision}
-    _print_applied(
-        options, options.call(PolicyApplied, "POST", "policies", kind, "rollback", document=body), removed
-    )
+    _change(options, "POST", kind, "rollback", document={"revision": found.revision}, removed=removed)
 
 
 @policy.command("keygen")
@@ -328,7 +320,9 @@ def _format_finding(finding: PolicyFinding) -> str:
     return str(replace(finding, key=": ".join(filter(None, (finding.level, finding.key)))))
 
 
-def _print_applied(options: JsonOptions, applied: PolicyApplied, removed: Sequence[str] = ()) -> None:
+def _change(options: JsonOptions, verb: str, *path: str, removed: Sequence[str] = (), **more: Any) -> None:
+    """Send a request that changes a policy, and print the result. `removed` are the rules that it removes."""
+    applied = options.call(PolicyApplied, verb, "policies", *path, **more)
     if removed:
         output.note(
             f"warning: this removed {', '.join(removed)}; to undo: nodegate policy rollback {applied.kind}"

@@ -26,7 +26,7 @@ def join_chosen(before: Answers, answers: Answers, url: str, gateway: DaemonOpti
     and email. Returns None on success, and otherwise a message for the user."""
     assert answers.pool is not None
     assert answers.email is not None
-    own = [each for each in _memberships(gateway) if _is_at(each, answers.pool)]
+    own = [each for each in gateway.client().status().memberships if _is_at(each, answers.pool)]
     if any(_is_current(each, before, answers, url) for each in own):
         note(f"The gateway is a member of {answers.pool}")
         return None
@@ -39,7 +39,8 @@ def join_chosen(before: Answers, answers: Answers, url: str, gateway: DaemonOpti
 
 def note_others(answers: Answers, gateway: DaemonOptions) -> None:
     """Name the pools that the gateway has joined by other means, which this command leaves alone."""
-    for page in sorted({each.page for each in _memberships(gateway) if not _is_at(each, answers.pool)}):
+    memberships = gateway.client().status().memberships
+    for page in sorted({each.page for each in memberships if not _is_at(each, answers.pool)}):
         note(f"The gateway is also a member of {page}. To leave it: sudo nodegate leave {page}")
 
 
@@ -58,7 +59,3 @@ def _is_current(membership: MembershipRow, before: Answers, answers: Answers, ur
 
 def _is_at(membership: MembershipRow, page: str | None) -> bool:
     return page is not None and membership.page.rstrip("/") == page.rstrip("/")
-
-
-def _memberships(gateway: DaemonOptions) -> tuple[MembershipRow, ...]:
-    return tuple(gateway.client().status().memberships)

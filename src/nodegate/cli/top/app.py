@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import ClassVar
 
 from rich.text import Text
@@ -117,11 +118,9 @@ class Top(App[None]):
     async def _poll(self) -> None:
         """Poll forever. A lost connection is shown until the gateway responds again."""
         while True:
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval):
                     await self._refresh_now.wait()
-            except TimeoutError:
-                pass
             self._refresh_now.clear()
             try:
                 self._data = await asyncio.to_thread(self._feed.read)

@@ -84,18 +84,14 @@ def action_for(name: str, data: TopData, pane: str, key: str | None) -> Action |
     """Build the action `name` (drain, serve, ban or unban) for the selected row, whose id in `pane` is `key`. If the
     action is not possible, return a message that says why."""
     if name in {"drain", "serve"}:
-        node = None
-        if pane == "nodes":
-            node = next((row for row in data.nodes if row.id == key), None)
-        if node is None:
+        node = next((row for row in data.nodes if row.id == key), None)
+        if pane != "nodes" or node is None:
             return "choose a node in the first pane"
         if name == "drain":
             return _drain(data, node)
         return _serve(node)
-    client = None
-    if pane == "clients":
-        client = data.client(key)
-    if client is None:
+    client = data.client(key)
+    if pane != "clients" or client is None:
         return "choose a client in the third pane"
     if name == "ban":
         return _ban(client)

@@ -91,10 +91,7 @@ def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_
     `sort`, and ties by row id."""
     everything = pane.rows(data)
     needle = filter_text.casefold().strip()
-    if needle:
-        rows = [row for row in everything if needle in pane.search_text(row).casefold()]
-    else:
-        rows = list(everything)
+    rows = [row for row in everything if not needle or needle in pane.search_text(row).casefold()]
     column = pane.columns[sort]
     if column.order is not None:
         order = column.order
@@ -194,9 +191,7 @@ def head(data: TopData, url: str) -> Text:
 
 
 def _websockets(status: StatusDocument) -> str:
-    open_ = None
-    if status.subscriptions is not None:
-        open_ = status.subscriptions.open
+    open_ = status.subscriptions and status.subscriptions.open
     if open_ is not None and open_.websockets:
         return f"  {open_.websockets:,} WebSockets"
     return ""
