@@ -19,6 +19,11 @@ class Rendered:
     mode: int = 0o644
 
 
+def unit_file(path: str, text: str) -> Rendered:
+    """A systemd unit or drop-in."""
+    return Rendered(path=path, install=f"/etc/systemd/system/{path}", text=text)
+
+
 def raise_option_errors(errors: Iterable[tuple[str, str]]) -> None:
     """Raise BadDocument if there are any (option, message) pairs."""
     if found := [

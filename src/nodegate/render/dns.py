@@ -111,13 +111,10 @@ def _configuration(geodns: NearestGateway) -> str:
         ]
     if geodns.networks:
         others = {name: [name, *(other for other in names if other != name)] for name in names}
-        nearest += _block(
-            "nets",
-            [
-                f'"{ip_network(text)}" => {_format_list(others[name])}'
-                for text, name in geodns.networks.items()
-            ],
-        )
+        nets = [
+            f'"{ip_network(net)}" => {_format_list(others[name])}' for net, name in geodns.networks.items()
+        ]
+        nearest += _block("nets", nets)
     check = [
         "plugin => http_status",
         f"port => {geodns.health_port}",
@@ -129,37 +126,14 @@ def _configuration(geodns: NearestGateway) -> str:
         f"up_thresh => {RISE_CHECKS}",
     ]
     listen = [f'"{text}"' for text in geodns.listen]
+    sites = [line for site in geodns.sites for line in _block(site.name, _addresses(site))]
+    gateways = ["map => nearest", "service_types => gateway", *_block("dcmap", sites)]
+    geoip = _block("maps", _block("nearest", nearest)) + _block("resources", _block("gateways", gateways))
     lines = [
         "# The nearest gateway that has enough healthy nodes. gdnsd polls each gateway's gateway.health.",
         *(_block("options", [f"listen => {_format_list(listen)}"]) if listen else []),
         *_block("service_types", _block("gateway", check)),
-        *_block(
-            "plugins",
-            _block(
-                "geoip",
-                [
-                    *_block("maps", _block("nearest", nearest)),
-                    *_block(
-                        "resources",
-                        _block(
-                            "gateways",
-                            [
-                                "map => nearest",
-                                "service_types => gateway",
-                                *_block(
-                                    "dcmap",
-                                    [
-                                        line
-                                        for site in geodns.sites
-                                        for line in _block(site.name, _addresses(site))
-                                    ],
-                                ),
-                            ],
-                        ),
-                    ),
-                ],
-            ),
-        ),
+        *_block("plugins", _block("geoip", geoip)),
     ]
     return "\n".join(lines) + "\n"
 

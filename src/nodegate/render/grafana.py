@@ -209,19 +209,9 @@ def _panel(number: int, panel: Panel) -> dict[str, Any]:
         {"refId": chr(ord("A") + index), "datasource": _SOURCE, "expr": expr, "legendFormat": legend}
         for index, (expr, legend) in enumerate(panel.targets)
     ]
-    stat = panel.kind == "stat"
-    if stat:
-        custom = {}
-    else:
-        custom = {
-            "drawStyle": "line",
-            "fillOpacity": 20 if panel.stacked else 5,
-            "lineWidth": 1,
-            "showPoints": "never",
-            "stacking": {"mode": "normal" if panel.stacked else "none", "group": "A"},
-        }
     options: dict[str, Any]
-    if stat:
+    if panel.kind == "stat":
+        custom = {}
         options = {
             "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False},
             "colorMode": "value",
@@ -234,6 +224,13 @@ def _panel(number: int, panel: Panel) -> dict[str, Any]:
             "percentChangeColorMode": "standard",
         }
     else:
+        custom = {
+            "drawStyle": "line",
+            "fillOpacity": 20 if panel.stacked else 5,
+            "lineWidth": 1,
+            "showPoints": "never",
+            "stacking": {"mode": "normal" if panel.stacked else "none", "group": "A"},
+        }
         options = {
             "legend": {"displayMode": "list", "placement": "bottom", "showLegend": True, "calcs": []},
             "tooltip": {"mode": "multi", "sort": "desc"},

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface
 from typing import TypeVar
 
 from nodegate.base.net.addresses import local_host_port, split_host_port
-from nodegate.render import Rendered, raise_option_errors
+from nodegate.render import Rendered, raise_option_errors, unit_file
 
 Address = IPv4Address | IPv6Address
 T = TypeVar("T")
@@ -68,11 +68,7 @@ def render_keepalived(vrrp: Vrrp, *, directory: str = "/etc/keepalived") -> tupl
             path="keepalived.conf", install=f"{directory}/keepalived.conf", text=_configuration(vrrp, script)
         ),
         Rendered(path="nodegate-ready", install=script, text=_script(vrrp), mode=0o755),
-        Rendered(
-            path="keepalived.service.d/nodegate.conf",
-            install="/etc/systemd/system/keepalived.service.d/nodegate.conf",
-            text=DROP_IN,
-        ),
+        unit_file("keepalived.service.d/nodegate.conf", DROP_IN),
     )
 
 
@@ -128,46 +124,40 @@ def _configuration(vrrp: Vrrp, script: str) -> str:
     first = [f"{item.with_prefixlen} dev {vrrp.interface}" for item in shared if item.version == version]
     others = [f"{item.with_prefixlen} dev {vrrp.interface}" for item in shared if item.version != version]
     silence = 3 * vrrp.advert + vrrp.advert * (256 - vrrp.priority) / 256
+    global_defs = [
+        f"router_id {vrrp.name}",
+        "vrrp_version 3",
+        "enable_script_security",
+        f"script_user {vrrp.script_user}",
+        "vrrp_garp_master_refresh 10",
+    ]
+    health_check = [
+        f'script "{script}"',
+        "interval 1",
+        "timeout 3",
+        "fall 1",  # one failed run is enough, because the script fails only after two failed checks
+        "rise 2",
+    ]
+    instance = [
+        "state BACKUP",
+        f"interface {vrrp.interface}",
+        f"virtual_router_id {vrrp.router_id}",
+        f"priority {vrrp.priority}",
+        *([] if vrrp.preempt else ["nopreempt"]),
+        f"advert_int {vrrp.advert:g}",
+        f"unicast_src_ip {vrrp.own}",
+        *_block("unicast_peer", [str(ip_address(peer)) for peer in vrrp.peers]),
+        *_block("virtual_ipaddress", first),
+        *(_block("virtual_ipaddress_excluded", others) if others else []),
+        *_block("track_script", ["nodegate_ready"]),
+    ]
     lines = [
         "# A virtual IP in front of several gateways (VRRP version 3, which has no passwords: keep untrusted hosts",
         "# off this network). Firewalls between the gateways must let IP protocol 112 pass, else each of them takes",
         f"# the address. Silence of {silence:.2f} s makes the next gateway take it.",
-        *_block(
-            "global_defs",
-            [
-                f"router_id {vrrp.name}",
-                "vrrp_version 3",
-                "enable_script_security",
-                f"script_user {vrrp.script_user}",
-                "vrrp_garp_master_refresh 10",
-            ],
-        ),
-        *_block(
-            "vrrp_script nodegate_ready",
-            [
-                f'script "{script}"',
-                "interval 1",
-                "timeout 3",
-                "fall 1",  # one failed run is enough, because the script fails only after two failed checks
-                "rise 2",
-            ],
-        ),
-        *_block(
-            f"vrrp_instance {vrrp.name}",
-            [
-                "state BACKUP",
-                f"interface {vrrp.interface}",
-                f"virtual_router_id {vrrp.router_id}",
-                f"priority {vrrp.priority}",
-                *([] if vrrp.preempt else ["nopreempt"]),
-                f"advert_int {vrrp.advert:g}",
-                f"unicast_src_ip {vrrp.own}",
-                *_block("unicast_peer", [str(ip_address(peer)) for peer in vrrp.peers]),
-                *_block("virtual_ipaddress", first),
-                *(_block("virtual_ipaddress_excluded", others) if others else []),
-                *_block("track_script", ["nodegate_ready"]),
-            ],
-        ),
+        *_block("global_defs", global_defs),
+        *_block("vrrp_script nodegate_ready", health_check),
+        *_block(f"vrrp_instance {vrrp.name}", instance),
     ]
     return "\n".join(lines) + "\n"
 

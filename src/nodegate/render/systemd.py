@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 
 from nodegate.base.net.addresses import split_host_port
-from nodegate.render import Rendered, raise_option_errors
+from nodegate.render import Rendered, raise_option_errors, unit_file
 from nodegate.settings.sections import GatewaySettings
 
 CONTROL = "nodegate.service"
@@ -30,10 +30,7 @@ _ALLOW_JIT = """\
 [Service]
 MemoryDenyWriteExecute=no
 """
-JIT_DROP_INS = tuple(
-    Rendered(path=path, install=f"/etc/systemd/system/{path}", text=_ALLOW_JIT)
-    for path in ("nodegate.service.d/jit.conf", "nodegate-haproxy.service.d/jit.conf")
-)
+JIT_DROP_INS = tuple(unit_file(f"{unit}.d/jit.conf", _ALLOW_JIT) for unit in UNITS)
 """systemd drop-ins that let HAProxy JIT-compile regular expressions from its next start. The setting is not in the
 units themselves, because `nodegate install` restarts HAProxy when its unit changes."""
 
@@ -87,14 +84,8 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
     raise_option_errors(_option_errors(host))
     sysusers = f'u {host.user} - "nodegate" {host.state} /usr/sbin/nologin\n'
     return (
-        Rendered(
-            path="nodegate.service", install="/etc/systemd/system/nodegate.service", text=_nodegate(host)
-        ),
-        Rendered(
-            path="nodegate-haproxy.service",
-            install="/etc/systemd/system/nodegate-haproxy.service",
-            text=_haproxy(host),
-        ),
+        unit_file(CONTROL, _nodegate(host)),
+        unit_file(TRAFFIC, _haproxy(host)),
         Rendered(path="nodegate.sysusers.conf", install="/etc/sysusers.d/nodegate.conf", text=sysusers),
         _open_files_drop_in(host),
         *(JIT_DROP_INS if host.jit and host.own_haproxy else ()),
@@ -111,8 +102,7 @@ def _open_files_drop_in(host: Host) -> Rendered:
 [Service]
 LimitNOFILE={max(OPEN_FILES, 4 * host.maxconn)}
 """
-    path = f"{TRAFFIC}.d/00-nodegate-open-files.conf"
-    return Rendered(path=path, install=f"/etc/systemd/system/{path}", text=text)
+    return unit_file(f"{TRAFFIC}.d/00-nodegate-open-files.conf", text)
 
 
 def _repair_drop_in(host: Host, unit: str) -> Rendered:
@@ -131,8 +121,7 @@ ExecStopPost=-/bin/sh -c '\\
     sleep 1' \\
     {host.program} {_argument(message)}
 """
-    path = f"{unit}.d/nodegate-repair.conf"
-    return Rendered(path=path, install=f"/etc/systemd/system/{path}", text=text)
+    return unit_file(f"{unit}.d/nodegate-repair.conf", text)
 
 
 def _argument(text: str) -> str:
