@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import partial
@@ -103,6 +103,11 @@ Check = Callable[[HostFacts, Expect], CheckResult | None]
 
 good = partial(CheckResult, True)
 bad = partial(CheckResult, False)
+
+
+def bad_if_any(problems: Sequence[str], otherwise: str) -> CheckResult:
+    """A failure that lists the `problems`. If there are none, a pass with the text `otherwise`."""
+    return bad(format_list(problems)) if problems else good(otherwise)
 
 
 def format_list(values: Iterable[object], limit: int = 4) -> str:

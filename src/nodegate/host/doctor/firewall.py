@@ -44,9 +44,8 @@ class Firewall:
         ]
         for rules in (self.ruleset, self.ufw, self.firewalld):
             if rules is None:
-                actions = {FirewallAction.UNKNOWN}
-            else:
-                actions = {rules.action_for(packet) for packet in packets}
+                continue
+            actions = {rules.action_for(packet) for packet in packets}
             if FirewallAction.ACCEPT in actions:
                 return FirewallAction.ACCEPT
             if FirewallAction.UNKNOWN not in actions:

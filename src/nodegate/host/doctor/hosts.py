@@ -52,10 +52,9 @@ class Host:
 
     def command(self) -> list[str]:
         """The command that runs a Python program from standard input."""
-        python = [sys.executable if self.is_local else "python3", "-IS", "-"]
-        argv = python
+        argv = [sys.executable if self.is_local else "python3", "-IS", "-"]
         if self.sudo:
-            argv = ["sudo", "-n", "--", *python]
+            argv = ["sudo", "-n", "--", *argv]
         if self.is_local:
             return argv
         return [*self.ssh(), "--", *argv]
@@ -63,16 +62,8 @@ class Host:
     def ssh(self, *more: str) -> list[str]:
         """A non-interactive ssh command. If an option is repeated, ssh uses the first value."""
         port = [] if self.port is None else ["-p", str(self.port)]
-        options = [
-            "-o",
-            "BatchMode=yes",
-            *self.options,
-            "-o",
-            f"ConnectTimeout={CONNECT_TIMEOUT}",
-            *port,
-            *more,
-        ]
-        return ["ssh", *options, self.name]
+        timeout = ["-o", f"ConnectTimeout={CONNECT_TIMEOUT}"]
+        return ["ssh", "-o", "BatchMode=yes", *self.options, *timeout, *port, *more, self.name]
 
 
 async def run_script(host: Host, text: str, *, timeout: float = GATHER_TIMEOUT) -> dict[str, Any]:
@@ -105,20 +96,10 @@ async def address_of(host: Host) -> str:
 async def offered_methods(host: Host) -> list[str]:
     """The SSH daemon's authentication methods, read from its rejection of a keyless login. Raises Unavailable."""
     target = Host(name=loopback()) if host.is_local else host
-    command = target.ssh(
-        "-o",
-        "PreferredAuthentications=none",
-        "-o",
-        "PubkeyAuthentication=no",
-        "-o",
-        "StrictHostKeyChecking=no",
-        "-o",
-        "UserKnownHostsFile=/dev/null",
-        "-o",
-        "ControlPath=none",
-        "-o",
-        "LogLevel=ERROR",
-    )
+    no_login = ("PreferredAuthentications=none", "PubkeyAuthentication=no")
+    any_host_key = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null")
+    options = (*no_login, *any_host_key, "ControlPath=none", "LogLevel=ERROR")
+    command = target.ssh(*(word for option in options for word in ("-o", option)))
     _, _, errors = await _run([*command, "true"], b"", CONNECT_TIMEOUT + 5.0, host.name)
     _, denied, methods = errors.rpartition("Permission denied (")
     if not denied:

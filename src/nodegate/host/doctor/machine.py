@@ -11,6 +11,7 @@ from nodegate.host.doctor.facts import (
     HostFacts,
     Inconclusive,
     bad,
+    bad_if_any,
     format_list,
     good,
 )
@@ -26,9 +27,7 @@ def tls_certificate(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if not remaining:
         return None
     expired = [f"{path} ended {-left / _DAY:.0f} days ago" for path, left in remaining.items() if left <= 0]
-    if expired:
-        return bad(format_list(expired))
-    return good(f"{len(remaining)} valid")
+    return bad_if_any(expired, f"{len(remaining)} valid")
 
 
 def tls_renewal(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -38,9 +37,7 @@ def tls_renewal(facts: HostFacts, expect: Expect) -> CheckResult | None:
         return None
     minimum = expect.wanted.certificate_days
     soon = [f"{path}: {left:.0f} days" for path, left in days.items() if left < minimum]
-    if soon:
-        return bad(format_list(soon))
-    return good(f"at least {min(days.values()):.0f} days left")
+    return bad_if_any(soon, f"at least {min(days.values()):.0f} days left")
 
 
 def _seconds_to_expiry(facts: HostFacts) -> dict[str, float]:
@@ -140,9 +137,7 @@ def disk_space(facts: HostFacts, expect: Expect) -> CheckResult:
         elif item["free_inodes"] is not None and item["free_inodes"] < minimum:
             full.append(f"{item['mount']} has {item['free_inodes']:.0%} of its inodes left")
     tightest = min(disks, key=lambda item: float(item["free"]))
-    if full:
-        return bad(format_list(full))
-    return good(f"{tightest['mount']} has {tightest['free']:.0%} left")
+    return bad_if_any(full, f"{tightest['mount']} has {tightest['free']:.0%} left")
 
 
 def database_space(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -163,9 +158,7 @@ def kernel_network(facts: HostFacts, expect: Expect) -> CheckResult:
         raise Inconclusive(
             f"{format_list(wrong)}; that may be controlled by the machine outside this {container}"
         )
-    if wrong:
-        return bad(format_list(wrong))
-    return good("as wanted")
+    return bad_if_any(wrong, "as wanted")
 
 
 def memory(facts: HostFacts, expect: Expect) -> CheckResult:

@@ -11,6 +11,7 @@ from nodegate.host.doctor.facts import (
     HostFacts,
     Inconclusive,
     bad,
+    bad_if_any,
     format_list,
     good,
 )
@@ -180,9 +181,7 @@ def ssh_passwords(facts: HostFacts, expect: Expect) -> CheckResult:
             return good(f"the daemon offers {format_list(offers)} only")
         raise
     wrong = [f"{name} {value}" for name, value in found.items() if value != wanted[name]]
-    if wrong:
-        return bad(format_list(wrong))
-    return good("keys only")
+    return bad_if_any(wrong, "keys only")
 
 
 def ssh_keys(facts: HostFacts, expect: Expect) -> CheckResult:

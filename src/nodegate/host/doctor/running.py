@@ -13,6 +13,7 @@ from nodegate.host.doctor.facts import (
     HostFacts,
     Inconclusive,
     bad,
+    bad_if_any,
     format_list,
     good,
 )
@@ -87,9 +88,7 @@ def _has_node(facts: HostFacts) -> bool:
 
 def _units(units: list[Mapping[str, Any]]) -> CheckResult:
     wrong = [message for unit in units if (message := _unit_problem(unit))]
-    if wrong:
-        return bad(format_list(wrong))
-    return good(f"{format_list(unit['unit'] for unit in units)} active")
+    return bad_if_any(wrong, f"{format_list(unit['unit'] for unit in units)} active")
 
 
 def _unit_problem(unit: Mapping[str, Any]) -> str:
@@ -231,9 +230,7 @@ def vrrp_address(facts: HostFacts, _expect: Expect) -> CheckResult | None:
         for address, hosts in holders.items()
         if address in state["addresses"] and len(hosts) != 1
     ]
-    if wrong:
-        return bad(format_list(wrong))
-    return good(f"{format_list(state['addresses'])}: one holder")
+    return bad_if_any(wrong, f"{format_list(state['addresses'])}: one holder")
 
 
 def haproxy_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -301,20 +298,17 @@ def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     if not found:
         return None
     loose = _too_permissive((item for item in found if not item["shielded"]), expect.wanted.socket_mode)
-    if loose:
-        return bad(format_list(loose))
-    return good(f"{len(found)} closed")
+    return bad_if_any(loose, f"{len(found)} closed")
 
 
 def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     """Files with secrets are accessible to their owners only."""
     files = facts.get("secrets")["files"]
     closed = facts.get("secrets")["closed"]
-    if loose := _too_permissive(files, expect.wanted.secret_mode):
-        return bad(format_list(loose))
-    if files or closed:
-        return good(f"{len(files) + len(closed)} files closed")
-    return None
+    loose = _too_permissive(files, expect.wanted.secret_mode)
+    if not files and not closed:
+        return None
+    return bad_if_any(loose, f"{len(files) + len(closed)} files closed")
 
 
 def _too_permissive(items: Iterable[Mapping[str, Any]], unwanted: int) -> list[str]:

@@ -47,12 +47,8 @@ def parse_ufw(text: str) -> Ufw | None:
         return None
     default = re.search(r"^Default: (\w+) \(incoming\)", text, re.MULTILINE)
     rows = (_UFW.match(line.rstrip()) for line in text.splitlines())
-    if default:
-        default_action = _DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN)
-    else:
-        default_action = FirewallAction.UNKNOWN
     return Ufw(
-        default=default_action,
+        default=_DEFAULTS.get(default[1] if default else "", FirewallAction.UNKNOWN),
         rules=tuple(
             (row["to"], _UFW_ACTIONS[row["action"]], row["source"])
             for row in rows

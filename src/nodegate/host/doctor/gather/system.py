@@ -37,9 +37,7 @@ STA_UNSYNC = 0x0040
 
 def identity(_params: Mapping[str, Any]) -> dict[str, Any]:
     """The OS name, whether this runs as root, the current time and the container type (or None)."""
-    release = {}
-    if Path("/etc/os-release").exists():
-        release = pairs(read("/etc/os-release"))
+    release = pairs(_optional_text("/etc/os-release"))
     try:
         container = run("systemd-detect-virt", "--container", ok=(0, 1)).strip()
     except Unknown:
