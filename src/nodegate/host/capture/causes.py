@@ -6,7 +6,7 @@ The shipped policies define which commands are heavy and which no client should 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 
 from nodegate.base.chains import ORIGINAL_KIND
@@ -152,38 +152,27 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
     if name is None and (command == OTHERS or (" " in command) != (policy.form == "rest")):
         # The policy cannot judge "(others)", or a name in another style (path or method) than its own.
         return None
-    if name is None:
-        method = policy.unlisted
-    else:
-        method = policy.methods[name]
-    closed = ("closed-method", "a method that should not be public", "close it; {see}")
+    method = policy.unlisted if name is None else policy.methods[name]
     if name is None and policy.default == "deny":
         rule = "method-unknown" if policy.form != "rest" else "path-unknown"
-        key = "default"
-        cause, summary, advice = closed
-    elif method.deny:
-        rule = "method-denied"
-        key = f"methods.{name}.deny"
-        cause, summary, advice = closed
-    elif method.class_ in _COSTLY:
-        own = method.concurrency is not None
-        rule = "queue"
-        if own:
-            key = f"methods.{name}.concurrency"
-        else:
-            key = f"classes.{method.class_}.concurrency"
-        cause, summary, advice = _COSTLY[method.class_]
-    else:
-        return None
-    return Cause(name=cause, summary=summary, advice=advice, rule=rule, key=key, kind=policy.kind)
+        return replace(_NOT_PUBLIC, rule=rule, key="default", kind=policy.kind)
+    if method.deny:
+        return replace(_NOT_PUBLIC, rule="method-denied", key=f"methods.{name}.deny", kind=policy.kind)
+    if method.class_ in _COSTLY:
+        table = f"classes.{method.class_}" if method.concurrency is None else f"methods.{name}"
+        return replace(_COSTLY[method.class_], rule="queue", key=f"{table}.concurrency", kind=policy.kind)
+    return None
 
 
+_NOT_PUBLIC = Cause(
+    name="closed-method", summary="a method that should not be public", advice="close it; {see}"
+)
 _COSTLY = {
-    "pow": ("proof-of-work", "proof of work on the node", "it takes whole cores; {see}"),
-    "heavy": (
-        "heavy-method",
-        "an expensive method",
-        "limit its concurrency to leave time for the others; {see}",
+    "pow": replace(PROOF_OF_WORK, advice="it takes whole cores; {see}"),
+    "heavy": Cause(
+        name="heavy-method",
+        summary="an expensive method",
+        advice="limit its concurrency to leave time for the others; {see}",
     ),
 }
 

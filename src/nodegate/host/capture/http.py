@@ -7,7 +7,8 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, ClassVar
 
 import httptools
 
@@ -28,17 +29,19 @@ MAX_FILL = 8 << 20
 """The largest gap in a body, in bytes, that is padded with zeros. After a larger gap, the parser resets."""
 
 
+@dataclass(kw_only=True, eq=False)
 class Parser(ABC):
     """Base parser for the ordered bytes of one direction: feeding and loss recovery.
 
     `loss` is called when data was missed, after which message counts are unreliable.
     """
 
-    _begins: re.Pattern[bytes]
+    _begins: ClassVar[re.Pattern[bytes]]
+    synchronised: bool
+    loss: Callable[[], None]
 
-    def __init__(self, *, synchronised: bool, loss: Callable[[], None]) -> None:
-        self.loss = loss
-        self._lost = not synchronised
+    def __post_init__(self) -> None:
+        self._lost = not self.synchronised
         self._deaf = False
         self._reset()
 
@@ -120,6 +123,7 @@ class Parser(ABC):
         self._inside = False
 
 
+@dataclass(kw_only=True, eq=False)
 class RequestParser(Parser):
     """Parses the client's bytes, and calls `complete(method, target, body, body size, mark, time)` for each request.
 
@@ -128,19 +132,10 @@ class RequestParser(Parser):
     """
 
     _begins = REQUEST_START
-
-    def __init__(
-        self,
-        *,
-        synchronised: bool,
-        loss: Callable[[], None],
-        complete: Callable[[str, bytes, bytes, int, int, float], None],
-    ) -> None:
-        self.complete = complete
-        self._ack = 0
-        self._time = 0.0
-        self._mark = 0
-        super().__init__(synchronised=synchronised, loss=loss)
+    complete: Callable[[str, bytes, bytes, int, int, float], None]
+    _ack: int = 0
+    _time: float = 0.0
+    _mark: int = 0
 
     def _new(self) -> Any:
         self._kept: list[bytes] = []
@@ -201,6 +196,7 @@ class RequestParser(Parser):
             self._done()
 
 
+@dataclass(kw_only=True, eq=False)
 class ResponseParser(Parser):
     """Calls `began(status, position, time)` when a response's headers are complete, then `ended(body size)`.
 
@@ -209,23 +205,14 @@ class ResponseParser(Parser):
     """
 
     _begins = RESPONSE_START
-
-    def __init__(
-        self,
-        *,
-        synchronised: bool,
-        loss: Callable[[], None],
-        began: Callable[[int, int, float], None],
-        ended: Callable[[int], None],
-        next_is_head: Callable[[], bool],
-    ) -> None:
-        self.began = began
-        self.ended = ended
-        self.next_is_head = next_is_head
-        self._time = 0.0
-        self._end = self._place = self._start = 0
-        self._final = False
-        super().__init__(synchronised=synchronised, loss=loss)
+    began: Callable[[int, int, float], None]
+    ended: Callable[[int], None]
+    next_is_head: Callable[[], bool]
+    _time: float = 0.0
+    _start: int = 0
+    _end: int = 0
+    _place: int = 0
+    _final: bool = False
 
     def _new(self) -> Any:
         self._head = b""

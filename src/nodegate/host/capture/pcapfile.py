@@ -194,11 +194,9 @@ class _Pcapng:
         offset = 0
         for code, value in self._options(body[8:]):
             if code == IF_TSRESOL and value:
+                base = 2.0 if value[0] & 0x80 else 10.0
                 power = value[0] & 0x7F
-                if value[0] & 0x80:
-                    unit = 2.0**-power
-                else:
-                    unit = 10.0**-power
+                unit = base**-power
             elif code == IF_TSOFFSET and len(value) == 8:
                 offset = Struct(self._order + "q").unpack(value)[0]
         self._interfaces.append((link, unit, offset, snap_length))
