@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from contextlib import suppress
 
 from nodegate.errors import Unavailable
 
@@ -19,6 +20,12 @@ def run(*command: str) -> str:
     if process.returncode:
         raise Unavailable(process.stderr.strip() or f"{command[0]} ended with {process.returncode}")
     return process.stdout
+
+
+def try_run(*command: str) -> None:
+    """Run a command that is allowed to fail."""
+    with suppress(Unavailable):
+        run(*command)
 
 
 def unit_property(unit: str, name: str) -> str:

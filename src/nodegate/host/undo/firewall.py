@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from nodegate.base.files import read, rewrite
 from nodegate.base.files.text import is_missing
-from nodegate.errors import Unavailable
-from nodegate.host.commands import run
+from nodegate.host.commands import run, try_run
 from nodegate.host.provision.role.roles.nodehost.files import firewalls
 from nodegate.host.survey import text_of
 from nodegate.host.undo import hardening
@@ -74,8 +72,7 @@ def _leave_nftables() -> None:
         delete(Path(path))
     delete_if_empty(Path(firewalls.STOP_FILE).parent)
     run("systemctl", "daemon-reload")
-    with suppress(Unavailable):  # the table may not be loaded
-        run("nft", "delete", "table", "inet", firewalls.NAME)
+    try_run("nft", "delete", "table", "inet", firewalls.NAME)  # the table may not be loaded
 
 
 def _leave_ufw(ssh_ports: list[int], *, reopens: bool) -> None:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from nodegate.daemon.state import SERVICE_STATE
-from nodegate.errors import Unavailable
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.host import certificate
-from nodegate.host.commands import run, unit_property
+from nodegate.host.commands import run, try_run, unit_property
 from nodegate.host.copies import copies_of
 from nodegate.host.packages import HAPROXY_UNIT
 from nodegate.host.provision.gateway_config import CERTIFICATE_FILE
@@ -55,8 +53,7 @@ def _remove_units(units: list[str]) -> None:
     run("systemctl", "disable", "--now", "--quiet", *units)
     for unit in units:
         # Kill what is left of the unit. Stopping it spares the relay process, which is meant to survive restarts.
-        with suppress(Unavailable):  # fails if the unit has no processes left
-            run("systemctl", "kill", "--signal=KILL", unit)
+        try_run("systemctl", "kill", "--signal=KILL", unit)  # fails if the unit has no processes left
         folder = UNIT_FOLDER / f"{unit}.d"
         drop_ins = {path.with_name(path.name.partition(".kept-")[0]) for path in folder.glob("*.conf*")}
         _restore(
@@ -64,8 +61,7 @@ def _remove_units(units: list[str]) -> None:
         )
         delete_if_empty(folder)
     run("systemctl", "daemon-reload")
-    with suppress(Unavailable):  # fails for units that are not in the failed state
-        run("systemctl", "reset-failed", *units)
+    try_run("systemctl", "reset-failed", *units)  # fails for units that are not in the failed state
 
 
 def _retire(lineages: list[str]) -> None:
@@ -80,8 +76,7 @@ def _retire(lineages: list[str]) -> None:
 
 def _unmask_haproxy() -> None:
     run("systemctl", "unmask", HAPROXY_UNIT)
-    with suppress(Unavailable):  # the package may be missing
-        run("systemctl", "disable", "--quiet", HAPROXY_UNIT)
+    try_run("systemctl", "disable", "--quiet", HAPROXY_UNIT)  # the package may be missing
 
 
 def _is_ours(path: Path) -> bool:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from nodegate.errors import Unavailable
-from nodegate.host.commands import run
+from nodegate.host.commands import run, try_run
 from nodegate.host.provision.role.roles.nodehost.files import record
 from nodegate.host.undo.steps import Step, delete, delete_if_empty, listed
 
@@ -63,16 +61,15 @@ def record_steps() -> Iterator[Step]:
 
 
 def _remove(files: list[Path]) -> None:
-    with suppress(Unavailable):  # an interrupted run may have removed the unit already
-        run("systemctl", "disable", "--quiet", RECOVERY_UNIT)
+    # An interrupted run may have removed the unit already.
+    try_run("systemctl", "disable", "--quiet", RECOVERY_UNIT)
     for path in files:
         delete(path)
         if path.parent.name.endswith(".conf.d") and path.is_relative_to("/etc/systemd"):
             delete_if_empty(path.parent)
     run("systemctl", "daemon-reload")
     for unit in _READERS:
-        with suppress(Unavailable):  # the host may use another time service
-            run("systemctl", "try-restart", unit)
+        try_run("systemctl", "try-restart", unit)  # the host may use another time service
 
 
 def _forget(kept: set[Path]) -> None:
