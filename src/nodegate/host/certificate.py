@@ -79,17 +79,8 @@ def request(
     if os.geteuid() != 0:
         raise Refused("certbot needs root: try with sudo")
     lineage = _lineage(names[0])
-    install_again = [
-        sys.executable,
-        "-m",
-        "nodegate",
-        "certificate",
-        "install",
-        "--config",
-        str(paths.config.absolute()),
-        "--state",
-        str(paths.state.absolute()),
-    ]
+    gateway = ["--config", str(paths.config.absolute()), "--state", str(paths.state.absolute())]
+    install_again = [sys.executable, "-m", "nodegate", "certificate", "install", *gateway]
     command = [
         "certbot",
         "certonly",

@@ -203,13 +203,13 @@ def redact_items(
 
 def write_bundle(path: Path, files: Iterable[tuple[str, bytes]], *, at: Instant, folder: str) -> None:
     """Write the archive with mode 0600, never overwriting a file. Raises Unavailable if it cannot be written."""
+    advice = "name another file with --output"
     try:
         handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     except FileExistsError as error:
-        raise Unavailable(f"{path} exists already; name another file with --output") from error
+        raise Unavailable(f"{path} exists already; {advice}") from error
     except OSError as error:
-        message = f"{path} cannot be written: {error.strerror}; name another file with --output"
-        raise Unavailable(message) from error
+        raise Unavailable(f"{path} cannot be written: {error.strerror}; {advice}") from error
     try:
         with os.fdopen(handle, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
             for name, body in files:
@@ -220,6 +220,4 @@ def write_bundle(path: Path, files: Iterable[tuple[str, bytes]], *, at: Instant,
                 archive.addfile(info, io.BytesIO(body))
     except OSError as error:
         path.unlink(missing_ok=True)  # a truncated bundle would pass for a whole one
-        raise Unavailable(
-            f"{path} cannot be written: {error.strerror}; name another file with --output"
-        ) from error
+        raise Unavailable(f"{path} cannot be written: {error.strerror}; {advice}") from error

@@ -205,15 +205,12 @@ def _is_configuration(name: str, text: str) -> bool:
 
 def _sections(lines: Sequence[str]) -> list[str | None]:
     """The section of each line; None before the first header."""
-    found: list[str | None] = []
+    found = []
+    section = None
     for line in lines:
-        header = _SECTION.fullmatch(line)
-        if header:
-            found.append(header[1].strip())
-        elif found:
-            found.append(found[-1])
-        else:
-            found.append(None)
+        if header := _SECTION.fullmatch(line):
+            section = header[1].strip()
+        found.append(section)
     return found
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -46,6 +46,7 @@ class PollResult:
     is_current: bool = True
 
 
+@dataclass(eq=False)
 class Watch:
     """Polls one node's neighbours, and calls `report` after each poll. `now` is a monotonic clock in seconds.
 
@@ -53,75 +54,66 @@ class Watch:
     neighbours that were removed.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        options: WatchOptions,
-        *,
-        now: Callable[[], Instant],
-        report: Callable[[PollResult], None],
-    ) -> None:
-        self._node = node
-        self._options = options
-        self._now = now
-        self._report = report
-        self._answered: Instant | None = None
-        self.rows: tuple[Track, ...] = ()
-        self.up = False
-        self.removed = 0
+    node: Node
+    options: WatchOptions
+    _: KW_ONLY
+    now: Callable[[], Instant]
+    report: Callable[[PollResult], None]
+    rows: tuple[Track, ...] = ()
+    up: bool = False
+    removed: int = 0
+    _answered: Instant | None = None
 
     def age(self) -> float | None:
         """Seconds since the node last responded; None if it never has."""
         if self._answered is None:
             return None
-        return max(0.0, self._now() - self._answered)
+        return max(0.0, self.now() - self._answered)
 
     async def run(self, until: Instant | None = None) -> None:
         """Poll until `until` (None: until cancelled). Refused and NotFound are raised on the first poll, because the
         operator must fix them; later errors are only reported. Raises Unavailable if the last poll failed."""
         first = True
         while True:
-            began = self._now()
+            began = self.now()
             trouble = await self.poll(first=first)
             first = False
-            if until is not None and self._now() >= until:
+            if until is not None and self.now() >= until:
                 if not self.up:
                     raise Unavailable(f"the neighbours' state is unknown: {trouble}")
                 return
-            await asyncio.sleep(max(0.0, began + self._options.interval - self._now()))
+            await asyncio.sleep(max(0.0, began + self.options.interval - self.now()))
 
     async def poll(self, *, first: bool = False) -> str:
         """Fetch the node's neighbours once, and report them. Returns an error message, or "" if all went well.
 
         With `first`, Refused and NotFound are raised instead, because the operator must fix them."""
         try:
-            found = await self._node.neighbours()
+            found = await self.node.neighbours()
         except (Unavailable, Malformed, Refused, NotFound) as error:
             self.up = False
             if first and isinstance(error, Refused | NotFound):
                 raise
-            self._report(
+            self.report(
                 PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error), is_current=False)
             )
             return str(error)
         self.up = True
-        self._answered = self._now()
+        self._answered = self.now()
         before = self.rows
-        max_gap = Seconds(MAX_GAP_INTERVALS * self._options.interval)
-        self.rows = tracks.observed(before, found, self._answered, max_gap=max_gap, grace=self._options.grace)
+        max_gap = Seconds(MAX_GAP_INTERVALS * self.options.interval)
+        self.rows = tracks.observed(before, found, self._answered, max_gap=max_gap, grace=self.options.grace)
         turned = tracks.turned(before, self.rows)
-        if self._options.remove_dead:
-            removed, trouble = await self._remove()
-        else:
-            removed = ()
-            trouble = ""
-        self._report(PollResult(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
+        removed, trouble = await self._remove()
+        self.report(PollResult(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
         return trouble
 
     async def _remove(self) -> tuple[tuple[str, ...], str]:
         """Remove dead neighbours from the node and the file. Returns their URIs and any error message."""
-        dead = tracks.removable(self.rows, grace=self._options.grace, keep=self._options.keep)
-        file = self._options.file
+        if not self.options.remove_dead:
+            return (), ""
+        dead = tracks.removable(self.rows, grace=self.options.grace, keep=self.options.keep)
+        file = self.options.file
         pending = None
         uris = tuple(row.neighbour.uri for row in dead if row.neighbour.resolved)
         if not uris:
@@ -129,7 +121,7 @@ class Watch:
         try:
             if file is not None:
                 pending = store.prepare(file, lambda text: apply_edit(str(file), text, Edit(remove=uris)))
-            await self._node.remove(uris)
+            await self.node.remove(uris)
         except NodegateError as error:
             return (), f"{', '.join(uris)} cannot be removed: {error}"
         self.removed += len(uris)

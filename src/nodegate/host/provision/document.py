@@ -212,12 +212,9 @@ class Node(Section):
     @model_validator(mode="before")
     @classmethod
     def _with_defaults(cls, given: Any) -> Any:
-        kind = None
-        if isinstance(given, dict):
-            kind = KINDS.get(str(given.get("kind")))
-        if kind is None:
-            return given
-        return kind.defaults(given)
+        if isinstance(given, dict) and (kind := KINDS.get(str(given.get("kind")))):
+            return kind.defaults(given)
+        return given
 
 
 class Download(Section):
@@ -264,10 +261,8 @@ class Gateway(Section):
     @property
     def own_extras(self) -> str | None:
         """The pip extras to install, such as `[dashboard]`; None unless hosts get a copy of this nodegate."""
-        found = None
-        if not self.program:
-            found = _OWN.fullmatch(self.package or "nodegate")
-        if found is None:
+        found = _OWN.fullmatch(self.package or "nodegate")
+        if self.program or found is None:
             return None
         return found[1] or ""
 
@@ -354,9 +349,8 @@ class Fleet(Section):
     consul: Consul | None = None
 
     def parts(self, host: Host) -> tuple[Part, ...]:
-        there = tuple(part for part in PARTS if getattr(self, part) is not None)
         if host.runs is None:
-            return there
+            return tuple(part for part in PARTS if getattr(self, part) is not None)
         return tuple(part for part in PARTS if part in host.runs)
 
     def running(self, part: Part) -> tuple[Host, ...]:

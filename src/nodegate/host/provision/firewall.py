@@ -73,9 +73,7 @@ def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Openi
     if node is not None and "node" in parts:
         openings += node.peer_ports
         if node.api_from:
-            ports = [node.port]
-            if node.grpc_port is not None:
-                ports.append(node.grpc_port)
+            ports = filter(None, (node.port, node.grpc_port))
             openings += [Opening(port=port, sources=node.api_from) for port in ports]
     if "gateway" in parts and settings is not None:
         openings += [Opening(port=port) for port in public_ports(settings)]
@@ -99,19 +97,14 @@ def _consul_openings(fleet: Fleet, host: Host) -> Iterator[Opening]:
 
 def public_ports(settings: Settings) -> Iterator[int]:
     """The client-facing ports that are not bound to loopback; never the admin API."""
-    for address in (
-        *settings.gateway.listen_addresses,
-        *([settings.portal.listen] if settings.portal.listen else []),
-    ):
+    for address in filter(None, (*settings.gateway.listen_addresses, settings.portal.listen)):
         name, port = split_host_port(address)
         if not is_loopback(name):
             yield port
 
 
 def _gateways(fleet: Fleet, host: Host) -> tuple[str, ...]:
-    found = (
-        own_address(other) for other in fleet.hosts if other is not host and "gateway" in fleet.parts(other)
-    )
+    found = (own_address(other) for other in fleet.running("gateway") if other is not host)
     return tuple(address for address in found if address is not None)
 
 

@@ -294,20 +294,10 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
     host = api_host(node)
     match node.kind:
         case "iri":
-            return [
-                node.java,
-                *node.java_options,
-                "-jar",
-                jar_path(node),
-                "--port",
-                str(node.port),
-                "--api-host",
-                host,
-                "--remote-limit-api",
-                ", ".join(node.remote_limit),
-                "--neighbors",
-                "${NEIGHBORS}",
-            ]
+            java = [node.java, *node.java_options, "-jar", jar_path(node)]
+            api = ["--port", str(node.port), "--api-host", host]
+            limits = ["--remote-limit-api", ", ".join(node.remote_limit)]
+            return [*java, *api, *limits, "--neighbors", "${NEIGHBORS}"]
         case "hornet":  # Peers that are added on the host are in its peering.json, which it writes itself.
             peers = []
             if neighbours:

@@ -247,18 +247,15 @@ def chosen(source: FleetFile, limit: Sequence[str]) -> tuple[Host, ...]:
 
 
 def _connection(host: Host, login: SshLogin) -> dict[str, Any]:
+    python = {"ansible_python_interpreter": "/usr/bin/python3"}
     if host.local:
-        return {
-            "ansible_connection": "local",
-            "ansible_become": False,
-            "ansible_python_interpreter": "/usr/bin/python3",
-        }
+        return {"ansible_connection": "local", "ansible_become": False, **python}
     return {
         "ansible_host": host.address,
         "ansible_port": login.port,
         "ansible_user": login.user,
         "ansible_become": login.user != "root",
-        "ansible_python_interpreter": "/usr/bin/python3",
+        **python,
         # Use one host key alias for all ports, so that a moved port is not a new host.
         "ansible_ssh_extra_args": f"-o HostKeyAlias={host.address}",
     }
