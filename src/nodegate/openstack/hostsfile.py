@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 
@@ -216,13 +217,10 @@ def _names_of(text: str) -> dict[tuple[str, int], str]:
     names: dict[tuple[str, int], str] = {}
     for line in text.split("\n"):
         words = line.partition("#")[0].split()
-        try:
-            address = None
-            if words:
-                address = ip_address(words[0])
-        except ValueError:
+        if not words:
             continue
-        if address is not None:
+        with suppress(ValueError):
+            address = ip_address(words[0])
             for name in words[1:]:
                 names.setdefault((name.lower(), address.version), str(address))
     return names

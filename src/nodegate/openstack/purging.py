@@ -133,6 +133,7 @@ def _delete(connection: Connection, resource: Resource, stop: Callable[[], bool]
     from keystoneauth1 import exceptions as auth
     from openstack import exceptions
 
+    final = (exceptions.ConflictException, exceptions.ForbiddenException, exceptions.BadRequestException)
     delay = INITIAL_BACKOFF
     for attempt in range(1, MAX_ATTEMPTS + 1):
         if stop():
@@ -141,14 +142,8 @@ def _delete(connection: Connection, resource: Resource, stop: Callable[[], bool]
             _send_delete(connection.network, resource)
         except exceptions.NotFoundException:
             return Result(resource=resource, outcome=Deletion.GONE)
-        except (
-            exceptions.ConflictException,
-            exceptions.ForbiddenException,
-            exceptions.BadRequestException,
-        ) as error:
-            return Result(resource=resource, outcome=Deletion.STAYED, why=_message(error))
         except (exceptions.SDKException, auth.ClientException) as error:
-            if attempt == MAX_ATTEMPTS:
+            if isinstance(error, final) or attempt == MAX_ATTEMPTS:
                 return Result(resource=resource, outcome=Deletion.STAYED, why=_message(error))
         else:
             return Result(resource=resource, outcome=Deletion.DELETED)
