@@ -10,9 +10,10 @@ from rich.text import Text
 
 from nodegate.cli.policy.sources import ResolvedPolicy
 from nodegate.cli.shared.output import Columns, Listing, cell, console, note, number
+from nodegate.policy.active import PolicyRevision
 from nodegate.policy.difference import format_client_limits, format_price, format_rate, is_open
 from nodegate.policy.values import Method, Policy, Rate
-from nodegate.views.policy import PolicyHistory, PolicyRevision
+from nodegate.views.policy import PolicyHistory
 
 EFFECTS: Mapping[str, str] = {
     "opens": "yellow",

@@ -191,7 +191,9 @@ def head(data: TopData, url: str) -> Text:
 
 
 def _websockets(status: StatusDocument) -> str:
-    open_ = status.subscriptions and status.subscriptions.open
+    open_ = None
+    if status.subscriptions is not None:
+        open_ = status.subscriptions.open
     if open_ is not None and open_.websockets:
         return f"  {open_.websockets:,} WebSockets"
     return ""
