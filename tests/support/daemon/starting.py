@@ -77,7 +77,7 @@ def fork_server() -> str:
         use_fork_server(
             _start_server("preloaded", _start_server("preloaded_relay", " " * RELAY_COMMAND_BYTES))
         )
-        client = Path(forking.__file__).with_name("forked.py")
+        client = Path(forking.__file__).with_name("stand_in.py")
         program = forked_nodegate()
         program.write_text(
             f'#!/bin/sh\nexec {shlex.join((sys.executable, "-IS", str(client), _SERVER[0]))} "$@"\n'
