@@ -18,6 +18,7 @@ from xdist.workermanage import WorkerController
 from nodegate.haproxy.guard import library
 from support import memory_folder, state_folder
 from support.caches import install_caches
+from support.daemon.forked import python_server, use_python_server
 from support.daemon.starting import fork_server, use_fork_server
 from support.dataplane.haproxies import ALL_VERSIONS, ON_BOTH, VERSIONS, haproxy
 from support.hosts.hostimage import CACHE
@@ -37,6 +38,7 @@ pytest_plugins = [
     "support.plugins.seeds",
     "support.plugins.suites",
     "support.plugins.selection",
+    "support.plugins.workers",
 ]
 
 # Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.
@@ -82,6 +84,7 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError("build the guard first: .venv/bin/python scripts/build_guard.py")
     if hasattr(config, "workerinput"):
         use_fork_server(config.workerinput["fork_server"])
+        use_python_server(config.workerinput["python_server"])
     # The quick suite's files are small, and syncing them to a disk is slow.
     if config.getoption("suite") == ["quick"] and not config.option.basetemp and memory_folder():
         config.option.basetemp = folder = state_folder("pytest-")
@@ -90,8 +93,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: WorkerController) -> None:
-    """The workers of a parallel run share one fork server."""
+    """The workers of a parallel run share the fork servers."""
     node.workerinput["fork_server"] = fork_server()
+    node.workerinput["python_server"] = python_server()
 
 
 def pytest_runtest_setup() -> None:

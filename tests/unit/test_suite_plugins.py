@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
+from support.daemon.forked import run_forked
 from support.hosts.hostimage import CACHE
+from support.plugins.workers import is_needed
 
 PROPERTY = """
 import random
@@ -94,16 +95,20 @@ def test_closes(tmp_path):
 
 
 @pytest.fixture(autouse=True)
-def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+def _environment(monkeypatch: pytest.MonkeyPatch) -> None:
     # Hypothesis would build its Unicode tables again in each run's folder.
     monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(CACHE / "hypothesis"))
     # Loading all installed plug-ins would take most of a run's time.
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
 
 
+def run_pytest(pytester: pytest.Pytester, *options: str) -> pytest.RunResult:
+    done = run_forked("python", "-m", "pytest", f"--basetemp={pytester.path / 'temporary'}", *options)
+    return pytest.RunResult(done.returncode, done.stdout.splitlines(), done.stderr.splitlines(), 0)
+
+
 def generated_values(pytester: pytest.Pytester, *options: str) -> list[str]:
-    result = pytester.runpytest_subprocess("-p", "randomly", "-p", "support.plugins.seeds", *options)
+    result = run_pytest(pytester, "-p", "randomly", "-p", "support.plugins.seeds", *options)
     result.assert_outcomes(passed=2)
     file = pytester.path / "examples.txt"
     values = file.read_text().splitlines()
@@ -143,13 +148,13 @@ def test_each_case_of_a_sampled_test_is_in_one_suite(
         "import pathlib, support.plugins.suites as suites; suites.TESTS = pathlib.Path.cwd()"
     )
     pytester.makepyfile(test_cases=SAMPLED)
-    result = pytester.runpytest_subprocess("-p", "support.plugins.suites", "--suite", suite, "--co", "-q")
+    result = run_pytest(pytester, "-p", "support.plugins.suites", "--suite", suite, "--co", "-q")
     assert re.findall(r"^test_cases.py::test_long\[(.*)\]$", str(result.stdout), re.MULTILINE) == cases
 
 
 def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_sockets=LEAK)
-    result = pytester.runpytest_subprocess("-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
+    result = run_pytest(pytester, "-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
     result.assert_outcomes(passed=3, errors=2)
     for name in ("test_leaks", "test_leaks_through_a_fixture"):
         result.stdout.fnmatch_lines(
@@ -162,14 +167,22 @@ def test_a_closed_tls_connection_whose_peer_has_not_responded_is_not_a_leak(
     pytester: pytest.Pytester,
 ) -> None:
     pytester.makepyfile(test_tls=SLOW_TLS_PEER)
-    result = pytester.runpytest_subprocess("-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
+    result = run_pytest(pytester, "-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
     result.assert_outcomes(passed=1)
 
 
 def test_a_run_that_is_killed_has_named_its_failures(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_run=KILLED_RUN)
-    result = pytester.runpytest_subprocess("-p", "support.plugins.failures")
+    result = run_pytest(pytester, "-p", "support.plugins.failures")
     result.stdout.fnmatch_lines(["test_run.py::test_fails failed in call: ValueError: no leader"])
+
+
+@pytest.mark.parametrize("when", ["setup", "call", "teardown"])
+@pytest.mark.parametrize("outcome", ["passed", "failed", "skipped"])
+def test_a_worker_reports_all_but_a_short_set_up_or_teardown_that_passed(when: str, outcome: str) -> None:
+    report = {"when": when, "outcome": outcome, "duration": 0.0}
+    assert is_needed("testreport", {"data": report}) is (when == "call" or outcome != "passed")
+    assert is_needed("testreport", {"data": report | {"duration": 1.0}})
 
 
 def test_strict_skips_fail_unless_they_are_expected(pytester: pytest.Pytester) -> None:
@@ -185,8 +198,8 @@ def test_strict_skips_fail_unless_they_are_expected(pytester: pytest.Pytester) -
         """,
     )
     plugins = ("-p", "support.plugins.skips", "-p", "support.plugins.durations")
-    result = pytester.runpytest_subprocess(
-        *plugins, "--strict-skips", "--durations=5", "--continue-on-collection-errors"
+    result = run_pytest(
+        pytester, *plugins, "--strict-skips", "--durations=5", "--continue-on-collection-errors"
     )
     result.assert_outcomes(skipped=1, failed=1, errors=2)
     result.stdout.fnmatch_lines(

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from nodegate.cli import run
+from support.daemon.forked import run_forked
 from support.hosts.captures import Packet, daily, ethernet, pcap, pcapng
 
 DAY = daily(120, hung=4)
@@ -90,12 +89,6 @@ def test_a_missing_interface_is_an_error(capsys: pytest.CaptureFixture[str]) -> 
 
 
 def test_a_capture_may_come_from_standard_input() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "nodegate", "capture", "-", "--json", "--after", "0"],
-        input=pcap(DAY.sorted()),
-        capture_output=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_forked("nodegate", "capture", "-", "--json", "--after", "0", stdin=pcap(DAY.sorted()))
     assert done.returncode == 1, done.stderr
     assert json.loads(done.stdout)["requests"] == 124

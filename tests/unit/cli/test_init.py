@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,8 +8,8 @@ from nodegate.base.documents import load
 from nodegate.kinds.policies import load_policy
 from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
 from nodegate.settings.load import load_settings
-from support import TEST_TIMEOUT
 from support.daemon.daemon_double import Command
+from support.daemon.forked import run_forked
 
 
 @pytest.fixture
@@ -56,14 +54,7 @@ def test_a_nodes_key_is_written_too_where_only_its_owner_reads_it(command: Comma
 
 def test_invalid_input_is_prompted_for_again(file: Path) -> None:
     answers = "\nirc=http://192.0.2.1\niri=http://192.0.2.1:14265\n0.0.0.0\n0.0.0.0:80\nchat\n\n"
-    done = subprocess.run(
-        [sys.executable, "-m", "nodegate", "init", str(file)],
-        input=answers,
-        capture_output=True,
-        text=True,
-        timeout=TEST_TIMEOUT,
-        check=False,
-    )
+    done = run_forked("nodegate", "init", file, stdin=answers)
     assert done.returncode == 0, done.stderr
     for words in ("did you mean '0.0.0.0:14267'?", "must be an http or https URL", "Wrote "):
         assert words in done.stderr

@@ -20,6 +20,7 @@ from nodegate.cli.shared.options import kinds, node_ids, pools
 from nodegate.model import Change, ChangeKind, Plan, Status, Withheld
 from support import TEST_TIMEOUT, free_port, until_sync
 from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.forked import Forked, run_forked
 
 
 def test_plan_prints_pending_withheld_and_refused_changes(
@@ -277,15 +278,7 @@ def test_the_shell_completes_commands_and_node_ids_of_the_typed_gateway(
             "COMP_CWORD": str(len(words) - 1),
             "_NODEGATE_COMPLETE": "complete_bash",
         }
-        done = subprocess.run(
-            [sys.executable, "-m", "nodegate"],
-            env=os.environ | asked,
-            capture_output=True,
-            text=True,
-            timeout=TEST_TIMEOUT,
-            check=False,
-        )
-        return done.stdout.split()
+        return run_forked("nodegate", env=os.environ | asked).stdout.split()
 
     # Tab completion does not wait for a slow gateway.
     until_sync(lambda: completed("nodegate", "nodes", "drain", "--state", str(state), "al") == ["alpha"])
@@ -310,8 +303,8 @@ def test_help_and_check_do_not_pay_for_the_rest(arguments: list[str]):
 
 def test_watching_shows_changes_and_ends_with_ctrl_c(daemon: DaemonDouble, state: Path):
     daemon.add(an_iri("a"), a_verdict("a"))
-    watcher = subprocess.Popen(
-        [sys.executable, "-m", "nodegate", "nodes", "list", "--watch", "--json", "--interval", "0.1"],
+    watcher = Forked(
+        ["nodegate", "nodes", "list", "--watch", "--json", "--interval", "0.1"],
         stdout=subprocess.PIPE,
         text=True,
     )
@@ -362,13 +355,7 @@ def test_files_that_export_writes_are_plain_files(
 )
 def test_a_full_disk_for_the_output_is_a_clear_error(arguments: tuple[str, ...]):
     with Path("/dev/full").open("wb") as full:
-        done = subprocess.run(
-            [sys.executable, "-m", "nodegate", *arguments],
-            stdout=full,
-            stderr=subprocess.PIPE,
-            text=True,
-            check=False,
-        )
+        done = run_forked("nodegate", *arguments, stdout=full)
     assert done.returncode == 4, done.stderr
     assert done.stderr == "nodegate: the output is incomplete: No space left on device\n"
 

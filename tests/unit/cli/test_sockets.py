@@ -7,7 +7,6 @@ import os
 import resource
 import socket
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +15,7 @@ import pytest
 
 from nodegate.cli import run
 from support import TEST_TIMEOUT, free_port, until_sync
+from support.daemon.forked import Forked
 
 
 @pytest.fixture
@@ -66,10 +66,7 @@ def test_metrics_are_printed_and_written(
 
 def test_metrics_are_served(port: int) -> None:
     address = f"127.0.0.1:{free_port()}"
-    child = subprocess.Popen(
-        [sys.executable, "-m", "nodegate", "sockets", "--port", str(port), "--serve", address],
-        stderr=subprocess.PIPE,
-    )
+    child = Forked(["nodegate", "sockets", "--port", str(port), "--serve", address], stderr=subprocess.PIPE)
     try:
         text = until_sync(lambda: _get(f"http://{address}/metrics"), what="it serves")
         assert f'nodegate_host_listening{{port="{port}"}} 1.0' in text

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,8 +15,7 @@ import pytest
 from nodegate import cli
 from nodegate.lab.faults import FaultName
 from support import free_port, until_sync
-
-NODEGATE = [sys.executable, "-m", "nodegate", "lab"]
+from support.daemon.forked import Forked
 
 
 @dataclass
@@ -52,7 +50,7 @@ def start() -> Iterator[Callable[..., tuple[subprocess.Popen[str], str]]]:
     started = []
 
     def begin(*arguments: str) -> tuple[subprocess.Popen[str], str]:
-        process = subprocess.Popen([*NODEGATE, "nodes", *arguments], stdout=subprocess.PIPE, text=True)
+        process = Forked(["nodegate", "lab", "nodes", *arguments], stdout=subprocess.PIPE, text=True)
         started.append(process)
         assert process.stdout is not None
         return process, process.stdout.readline()

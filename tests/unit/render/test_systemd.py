@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 from nodegate.errors import BadDocument
 from nodegate.render.systemd import Host, render_systemd
 from nodegate.settings.sections import GatewaySettings
+from support.daemon.forked import run_forked
 from support.packages import needs_program
 
 HOST = Host(program=shutil.which("true") or "/bin/true")
@@ -162,12 +162,7 @@ def test_the_command_refuses_what_its_user_may_not_read(tmp_path: Path) -> None:
         ("--program", "/missing", "--config", tmp_path / "nodegate.toml"),
     )
     for words in options:
-        done = subprocess.run(
-            [sys.executable, "-m", "nodegate", "render", "systemd", *words],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        done = run_forked("nodegate", "render", "systemd", *words)
         assert (done.returncode, done.stdout) == (3, "")
         assert f"{words[-2]}: {words[-1]}: the user nodegate may not enter" in done.stderr
 

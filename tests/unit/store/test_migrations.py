@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import os
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -19,6 +17,7 @@ from nodegate.monitoring.alerting import store
 from nodegate.store import migrations
 from nodegate.web.portal import queries
 from released.records import of_each_release_with, releases_with, unpack
+from support.daemon.forked import Forked
 
 FORMS = {"events.db": store._FORM, "key-usage.db": database._FORM, "portal.db": queries._FORM}
 
@@ -85,7 +84,7 @@ def test_a_migration_that_is_killed_at_any_statement_loses_nothing(
     with closing(sqlite3.connect(file)) as db:
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         before = list(db.iterdump())
-    subprocess.run([sys.executable, "-c", KILLED_AT_A_STATEMENT, file, steps], check=True)
+    assert Forked(["python", "-c", KILLED_AT_A_STATEMENT, file, steps]).wait() == 0
     copies = [each for each in tmp_path.glob(f"{name}.killed-*") if each.name[-1].isdigit()]
     expected = opened(file, FORMS[name])
     assert expected != before

@@ -14,6 +14,7 @@ from nodegate.host.doctor.facts import Expect
 from nodegate.host.doctor.gather.base import Unknown, gather
 from nodegate.host.doctor.gather.main import GATHERERS
 from nodegate.host.doctor.hosts import Host, address_of, offered_methods, run_script, script
+from support.daemon.forked import run_forked
 from support.packages import needs_program
 
 
@@ -89,14 +90,7 @@ async def test_a_script_that_hangs_is_ended() -> None:
 
 
 def test_a_name_that_looks_like_an_option_never_reaches_ssh() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "nodegate", "doctor", "--", "-oProxyCommand=touch /tmp/never"],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=60,
-        cwd=Path("/"),
-    )
+    done = run_forked("nodegate", "doctor", "--", "-oProxyCommand=touch /tmp/never")
     assert done.returncode == 3
     assert "is not a host" in done.stderr
 

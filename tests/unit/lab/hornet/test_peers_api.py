@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import sys
+import subprocess
 from typing import Any, Literal
 
 import httpx
@@ -13,30 +12,14 @@ import pytest
 from nodegate.errors import Unavailable
 from nodegate.lab.hornet.peers_api import PATHS, HornetNode
 from support import TEST_TIMEOUT, until
+from support.daemon.forked import Forked
 
 
 async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() -> None:
-    process = await asyncio.create_subprocess_exec(
-        *(
-            sys.executable,
-            "-m",
-            "nodegate",
-            "lab",
-            "hornet",
-            "--peers",
-            "2",
-            "--silent",
-            "1",
-            "--jwt",
-            "w",
-            "--json",
-        ),
-        stdout=asyncio.subprocess.PIPE,
-    )
-    assert process.stdout is not None
+    options = ("--peers", "2", "--silent", "1", "--jwt", "w", "--json")
+    process = Forked(["nodegate", "lab", "hornet", *options], stdout=subprocess.PIPE)
     try:
-        async with asyncio.timeout(TEST_TIMEOUT):
-            url = json.loads(await process.stdout.readline())["url"]
+        url = json.loads(process.stdout.readline())["url"]
         async with httpx.AsyncClient(base_url=url, trust_env=False) as client:
             assert (await client.get(PATHS[1])).status_code == 400
 
@@ -54,7 +37,8 @@ async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() 
             await until(one_moves, what="the first peer brings something")
     finally:
         process.terminate()
-        assert await process.wait() == 0
+        process.communicate(timeout=TEST_TIMEOUT)
+        assert process.returncode == 0
 
 
 @pytest.mark.parametrize(("generation", "unit"), [(1, "Messages"), (2, "Blocks")])

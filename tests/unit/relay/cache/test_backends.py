@@ -7,7 +7,6 @@ import random
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +26,7 @@ from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend, size_limit
 from nodegate.relay.cache.state import Location
 from nodegate.relay.cache.store import open_backend
 from support import free_port, until_sync
+from support.daemon.forked import Forked
 from support.dataplane.valkey import cache_server
 
 MIB = 2**20
@@ -213,8 +213,8 @@ def put(key, size):
 
 
 def writer(directory: Path, max_bytes: int, program: str) -> subprocess.Popen[str]:
-    command = [sys.executable, "-c", WRITER + program, str(directory), str(max_bytes)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    command = ["python", "-c", WRITER + program, str(directory), str(max_bytes)]
+    return Forked(command, stdout=subprocess.PIPE, text=True)
 
 
 def assert_intact(directory: Path, size: int) -> int:

@@ -9,7 +9,6 @@ import signal
 import sqlite3
 import stat
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import closing
@@ -31,6 +30,7 @@ from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
 from nodegate.store.database_file import _backup_hint, backup_of
 from support import TEST_TIMEOUT, until
+from support.daemon.forked import Forked
 from support.disks import reading
 
 Opener = Callable[[], SqliteRegistry]
@@ -63,10 +63,8 @@ class Process:
     """`contract/registry_process.py` on a file."""
 
     def __init__(self, path: Path, *arguments: str) -> None:
-        command = [sys.executable, registry_process.__file__, str(path), *arguments]
-        self.child = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1
-        )
+        command = ["python", registry_process.__file__, str(path), *arguments]
+        self.child = Forked(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 
     def line(self) -> str:
         assert self.child.stdout is not None
