@@ -31,9 +31,14 @@ _CHAIN_WORD = re.compile(
 )
 
 
-def words(path: Path) -> Iterator[str]:
-    """The names and the strings in a module's code, without its docstrings and messages."""
-    for node in ast.walk(ast.parse(path.read_bytes())):
+_KIND = re.compile(rf"\b(?:{'|'.join(KINDS)})\b")
+
+
+def words(path: Path, wanted: re.Pattern[str]) -> Iterator[str]:
+    """The names and the strings in a module's code, without its docstrings and messages. Parsing is slow, so a module has none
+    unless its text in lower case has something `wanted`."""
+    text = path.read_text()
+    for node in ast.walk(ast.parse(text if wanted.search(text.lower()) else "")):
         for field in ("id", "attr", "name", "module", "value"):
             if isinstance(word := getattr(node, field, None), str) and " " not in word:
                 yield word
@@ -41,7 +46,9 @@ def words(path: Path) -> Iterator[str]:
 
 def test_only_the_listed_files_name_a_kind() -> None:
     files = {path.relative_to(SOURCE).as_posix(): path for path in SOURCE.rglob("*.py")}
-    naming = {name for name, path in files.items() if not name.startswith(OWN) and KINDS & set(words(path))}
+    naming = {
+        name for name, path in files.items() if not name.startswith(OWN) and KINDS & set(words(path, _KIND))
+    }
     assert naming == set(EXCEPTIONS)
 
 
@@ -49,5 +56,9 @@ def test_the_relay_the_daemon_and_haproxys_configuration_name_no_chain_and_none_
     files = [
         path for folder in ("relay", "daemon", "haproxy/config") for path in (SOURCE / folder).rglob("*.py")
     ]
-    naming = [path.name for path in files if any(_CHAIN_WORD.search(each.lower()) for each in words(path))]
+    naming = [
+        path.name
+        for path in files
+        if any(_CHAIN_WORD.search(each.lower()) for each in words(path, _CHAIN_WORD))
+    ]
     assert naming == ["known_calls.py"]

@@ -18,6 +18,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).parents[2]
+SOURCE = ROOT / "src"
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 PROJECT = PYPROJECT["project"]
 RUNTIME = [
@@ -28,27 +29,26 @@ DIRECT = [*RUNTIME, *(each for group in PYPROJECT["dependency-groups"].values() 
 PINS = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
 
 
+IMPORT = re.compile(r"^ *((?:from [\w.]+ import (?:\((?:#.*|[^)#])*\)|.*))|import .*)", re.MULTILINE)
+
+
 @cache
-def modules() -> dict[Path, ast.Module]:
-    return {
-        path.relative_to(ROOT / "src"): ast.parse(path.read_text()) for path in (ROOT / "src").rglob("*.py")
-    }
+def imports() -> dict[Path, set[str]]:
+    """By source file."""
+    return {path: set(imported(path.read_text())) for path in SOURCE.rglob("*.py")}
 
 
 def names(requirements: Iterable[str]) -> set[str]:
     return {canonicalize_name(Requirement(each).name) for each in requirements}
 
 
-def statements(node: ast.AST) -> Iterator[ast.AST]:
-    """Like `ast.walk`, but without the expressions, which are nine tenths of a tree."""
-    yield node
-    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
-        for child in getattr(node, field, ()):
-            yield from statements(child)
-
-
-def imported(tree: ast.Module) -> Iterator[str]:
-    for node in statements(tree):
+def imported(text: str) -> Iterator[str]:
+    """Parses only the import statements: whole modules take twenty times as long."""
+    for statement in IMPORT.findall(text):
+        try:
+            node = ast.parse(statement).body[0]
+        except SyntaxError:  # a line of a docstring
+            continue
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.level == 0:
@@ -58,7 +58,7 @@ def imported(tree: ast.Module) -> Iterator[str]:
 @cache
 def third_party() -> set[str]:
     own = {"nodegate", *sys.stdlib_module_names}
-    return {name for tree in modules().values() for name in imported(tree) if name.split(".")[0] not in own}
+    return {name for found in imports().values() for name in found if name.split(".")[0] not in own}
 
 
 def provided_by(distribution: str) -> set[str]:
@@ -104,12 +104,13 @@ def test_no_private_name_of_a_library_is_imported() -> None:
 
 def test_no_class_uses_or_overrides_a_private_name_of_aiohttp_or_ansible() -> None:
     found = set()
-    for path, tree in modules().items():
-        classes = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.bases]
-        if not classes or {"aiohttp", "ansible"}.isdisjoint(name.split(".")[0] for name in imported(tree)):
+    for file, uses in imports().items():
+        if {"aiohttp", "ansible"}.isdisjoint(name.split(".")[0] for name in uses):
             continue
-        module = importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
-        for node in classes:
+        path = file.relative_to(SOURCE)
+        tree = ast.parse(file.read_text())
+        for node in (node for node in tree.body if isinstance(node, ast.ClassDef) and node.bases):
+            module = importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
             own = getattr(module, node.name)
             bases = [base for base in own.__mro__ if base.__module__.split(".")[0] in {"aiohttp", "ansible"}]
             used = {*vars(own), *(each.attr for each in ast.walk(node) if isinstance(each, ast.Attribute))}
