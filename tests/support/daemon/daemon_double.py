@@ -4,16 +4,19 @@ the port, and snapshots that follow it. No probes and no HAProxy: verdicts and s
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 import uvicorn
 
 from nodegate.base.documents import Document
+from nodegate.base.kind_files import KindFiles, active_kind_files, cached_per_files
 from nodegate.components import GatewayContext, Registrations
 from nodegate.errors import Conflict, NotFound, Refused, Unavailable
 from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
@@ -49,13 +52,15 @@ from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.pools import compile_policy
 from nodegate.policy.difference import differences
 from nodegate.policy.document import LoadedPolicy
+from nodegate.policy.values import Policy
 from nodegate.settings.sections import Settings
 from nodegate.store.losses import loss_of
 from nodegate.views.cluster import GatewaysDocument
 from nodegate.views.events import AlertsDocument
 from nodegate.views.models import OpenCounts, SubscriptionsView
 from nodegate.web.api.app import create_app
-from support import free_port, until, until_sync
+from support import TEST_TIMEOUT, free_port, until
+from support.daemon.planning import a_server as a_server  # noqa: PLC0414
 
 T0 = Instant(1_700_000_000.0)
 TOKEN = "a-token-for-tests"
@@ -166,6 +171,16 @@ class MemoryRegistry:
             raise Unavailable(self.lost)
 
 
+@cached_per_files
+def _shipped(kind: str, _: KindFiles) -> LoadedPolicy:
+    return load_policy(kind)
+
+
+@lru_cache(maxsize=16)
+def _version_of(policy: Policy) -> str:
+    return compile_policy(policy).version
+
+
 class MemoryPolicies:
     """The contract of the daemon's policies in memory. `refusal` is what HAProxy says to the next apply."""
 
@@ -197,14 +212,15 @@ class MemoryPolicies:
     def loaded(self, kind: str) -> LoadedPolicy:
         if kind not in self.documents:
             raise NotFound(f"no pool of the kind {kind!r} has a policy")
-        return load_policy(kind, self.documents[kind])
+        own = self.documents[kind]
+        return _shipped(kind, active_kind_files()) if own is None else load_policy(kind, own)
 
     def operator(self, kind: str) -> Document | None:
         self.loaded(kind)
         return self.documents[kind]
 
     def version(self, kind: str) -> str:
-        return compile_policy(self.loaded(kind).policy).version
+        return _version_of(self.loaded(kind).policy)
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         self.loaded(kind)
@@ -342,19 +358,6 @@ def a_verdict(node_id: str, status: Status = Status.UP, **fields: Any) -> NodeHe
     return NodeHealth(**{"node_id": node_id, "status": status, "since": Instant(T0 - 600)} | fields)
 
 
-def a_server(node_id: str, **fields: Any) -> Server:
-    """A ready server of the pool `main`."""
-    given = {
-        "backend": "pool_main",
-        "name": node_id,
-        "address": "192.0.2.1",
-        "port": 14265,
-        "weight": 100,
-        "state": ServerState.READY,
-    }
-    return Server(**given | fields)
-
-
 def running(*servers: Server, traffic: Mapping[str, ServerTraffic] | None = None) -> Running:
     """What HAProxy runs, with counters by node id."""
     by_key = {(server.backend, server.name): server for server in servers}
@@ -466,6 +469,27 @@ class DaemonDouble:
         )
 
 
+class _PromptServer(uvicorn.Server):
+    """Stops at once. Uvicorn's own polling and pause would add up to 0.2 s to each test."""
+
+    def __init__(self, config: uvicorn.Config) -> None:
+        super().__init__(config)
+        self.is_up = threading.Event()
+        self.must_stop = threading.Event()
+
+    async def main_loop(self) -> None:
+        await self.on_tick(0)
+        self.is_up.set()
+        await asyncio.to_thread(self.must_stop.wait)
+
+    async def shutdown(self, sockets: object = None) -> None:
+        for server in self.servers:
+            server.close()
+        for connection in list(self.server_state.connections):
+            connection.shutdown()
+        await until(lambda: not self.server_state.connections and not self.server_state.tasks, every=0.001)
+
+
 @contextmanager
 def served(daemon: DaemonDouble) -> Iterator[str]:
     """The daemon's API on a real socket, in a thread; gives its URL."""
@@ -473,12 +497,12 @@ def served(daemon: DaemonDouble) -> Iterator[str]:
     config = uvicorn.Config(
         create_app(daemon.context()), host="127.0.0.1", port=port, log_config=None, lifespan="off", ws="none"
     )
-    server = uvicorn.Server(config)
+    server = _PromptServer(config)
     thread = threading.Thread(target=server.run, daemon=True)
     thread.start()
     try:
-        until_sync(lambda: server.started, what="the API server to start")
+        assert server.is_up.wait(TEST_TIMEOUT), "the API server does not start"
         yield f"http://127.0.0.1:{port}"
     finally:
-        server.should_exit = True
+        server.must_stop.set()
         thread.join(10)

@@ -11,7 +11,7 @@ from nodegate.base.memo import Memo
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.health.facts import ReconcileFacts
-from nodegate.model import FleetHealth, Instant, Inventory, Node, Routing
+from nodegate.model import FleetHealth, Instant, Inventory, Node, Routing, Server, ServerState
 from nodegate.planner.lanes import main_lane
 from nodegate.settings.sections import Settings
 
@@ -38,3 +38,15 @@ def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **field
         main=main_lane(running, Memo()),
     )
     return replace(known, **fields)
+
+
+def a_server(name: str = "n", **fields: Any) -> Server:
+    """A ready server of the pool `main`."""
+    usual = {
+        "backend": "pool_main",
+        "address": "192.0.2.1",
+        "port": 14265,
+        "weight": 100,
+        "state": ServerState.READY,
+    }
+    return Server(name=name, **usual | fields)

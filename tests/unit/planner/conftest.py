@@ -30,7 +30,7 @@ from nodegate.planner.plan import desired_routing
 from nodegate.planner.safety import withhold_unsafe
 from nodegate.planner.tiers import Overflow, with_tiers
 from nodegate.settings.sections import Settings
-from support.daemon.planning import NOW, a_shape, facts_of
+from support.daemon.planning import NOW, a_server, a_shape, facts_of
 
 
 class Gateway:
@@ -169,16 +169,4 @@ def words() -> Callable[[Plan], list[str]]:
 @pytest.fixture(scope="session")
 def server() -> Callable[..., Server]:
     """Builds a server of pool main."""
-
-    def build(name: str = "n1", **fields: Any) -> Server:
-        known: dict[str, Any] = {
-            "backend": "pool_main",
-            "name": name,
-            "address": "192.0.2.1",
-            "port": 14265,
-            "weight": 100,
-            "state": ServerState.READY,
-        }
-        return Server(**(known | fields))
-
-    return build
+    return lambda name="n1", **fields: a_server(name, **fields)

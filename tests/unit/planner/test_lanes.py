@@ -15,7 +15,7 @@ from nodegate.model import Change, ChangeKind, Node, Plan, Routing, Server, Serv
 from nodegate.model.lanes import LaneConfig, Lanes
 from nodegate.planner.diff import applied
 from nodegate.planner.lanes import main_lane, with_lanes
-from support.daemon.planning import facts_of
+from support.daemon.planning import a_server, facts_of
 
 
 def lanes_with(**bounds: int | None) -> Lanes:
@@ -29,14 +29,7 @@ OTHERS = ("pool_main:heavy", "pool_main:getTransactionsToApprove")
 
 
 def server(name: str, backend: str = "pool_main", **fields: Any) -> Server:
-    values: dict[str, Any] = {
-        "address": "192.0.2.1",
-        "port": 14265,
-        "weight": 100,
-        "state": ServerState.READY,
-        "maxconn": 20,
-    }
-    return Server(backend=backend, name=name, **(values | fields))
+    return a_server(name, backend=backend, **{"maxconn": 20} | fields)
 
 
 def routing(*servers: Server) -> Routing:

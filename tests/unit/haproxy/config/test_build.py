@@ -17,8 +17,9 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import hash_config, split_servers, to_text
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapters
-from nodegate.model import Server, ServerState, Traffic
+from nodegate.model import ServerState, Traffic
 from nodegate.settings.sections import GatewaySettings, Settings
+from support.daemon.planning import a_server
 from support.dataplane.guarded import guarded, policy
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))
@@ -36,18 +37,6 @@ def block(text: str, header: str) -> list[str]:
     """The directives of one section."""
     (found,) = (part for part in text.split("\n\n") if part.splitlines()[0] == header)
     return [line.strip() for line in found.splitlines()[1:]]
-
-
-def a_server(**more: Any) -> Server:
-    values: dict[str, Any] = {
-        "backend": "pool_main",
-        "name": "n",
-        "address": "192.0.2.1",
-        "port": 14265,
-        "weight": 100,
-        "state": ServerState.READY,
-    }
-    return Server(**(values | more))
 
 
 def test_every_timeout_is_set_so_that_no_wait_is_unbounded() -> None:

@@ -2,7 +2,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,25 +12,14 @@ from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuil
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.kinds import adapter_of
 from nodegate.kinds.policies import load_policy
-from nodegate.model import Server, ServerState, Traffic
+from nodegate.model import Traffic
 from nodegate.model.routes import PlacedRoute, Variant
 from nodegate.policy.compiler.pools import compile_policy
 from nodegate.settings.sections import Settings
+from support.daemon.planning import a_server
 
 IRI = Traffic(method_key="command")
 PATHS = Paths(directory=Path("/state/haproxy"))
-
-
-def a_server(name: str, **more: Any) -> Server:
-    values: dict[str, Any] = {
-        "backend": "pool_main",
-        "name": name,
-        "address": "192.0.2.1",
-        "port": 1,
-        "weight": 1,
-        "state": ServerState.READY,
-    }
-    return Server(**(values | more))
 
 
 def test_the_static_config_is_the_same_for_the_same_pools() -> None:

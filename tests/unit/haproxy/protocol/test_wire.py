@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from functools import partial
 
 import pytest
 from hypothesis import given, settings
@@ -11,18 +11,9 @@ from nodegate.errors import Malformed, Refused, Unsafe
 from nodegate.haproxy.config.backend.servers import Transport
 from nodegate.haproxy.protocol import wire
 from nodegate.model import Server, ServerState
+from support.daemon import planning
 
-
-def a_server(**more: Any) -> Server:
-    values: dict[str, Any] = {
-        "backend": "pool_main",
-        "name": "n",
-        "address": "192.0.2.1",
-        "port": 14265,
-        "weight": 7,
-        "state": ServerState.DRAIN,
-    }
-    return Server(**(values | more))
+a_server = partial(planning.a_server, weight=7, state=ServerState.DRAIN)
 
 
 def test_a_server_is_added_with_its_check_and_its_state() -> None:

@@ -21,10 +21,11 @@ from nodegate.haproxy.runtime.lifecycle import Lifecycle
 from nodegate.haproxy.runtime.listeners import Listeners
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.store import Store, read_text
-from nodegate.model import Routing, Server, ServerState
+from nodegate.model import Routing
 from nodegate.settings.sections import Settings
 from support import free_port
 from support.certificates import Authority
+from support.daemon.planning import a_server
 from support.dataplane.haproxy_double import HaproxyDouble
 
 
@@ -107,12 +108,6 @@ class Rig:
         self.store.put(text or self.shape.text([a_server("old")]))
         self.store.approve()
         return self.store.config() or ""
-
-
-def a_server(name: str) -> Server:
-    return Server(
-        backend="pool_main", name=name, address="192.0.2.1", port=1, weight=1, state=ServerState.READY
-    )
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -17,22 +16,10 @@ from nodegate.haproxy.config.backend.servers import (
     server_line,
     server_options,
 )
-from nodegate.model import Server, ServerState
+from support.daemon.planning import a_server
 
 PRIVATE = Transport(ca_bundle=CaBundle(file="/own.pem", private=True))
 PUBLIC = Transport(ca_bundle=CaBundle(file="/etc/ca.pem", private=False))
-
-
-def a_server(**more: Any) -> Server:
-    values: dict[str, Any] = {
-        "backend": "pool_main",
-        "name": "n",
-        "address": "192.0.2.1",
-        "port": 14265,
-        "weight": 100,
-        "state": ServerState.READY,
-    }
-    return Server(**(values | more))
 
 
 def test_a_plain_server_is_checked_and_watched() -> None:
