@@ -6,7 +6,7 @@ import ctypes
 import itertools
 import json
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, NamedTuple
 
 from nodegate.haproxy.guard.library import FILE
@@ -81,6 +81,13 @@ def _text(text: bytes | str) -> _Text:
     return _Text(data, len(data))
 
 
+@lru_cache(maxsize=16)
+def _program(policy: Policy) -> str:
+    entries = guard_entries(policy)
+    version, count = entries[policy.kind].split()
+    return "\n".join(entries[f"{policy.kind}/{version}/{number}"] for number in range(int(count)))
+
+
 class Lookup(NamedTuple):
     """The result of a cache lookup: its outcome (`word`), and the response of a hit or the state for the next step."""
 
@@ -108,12 +115,9 @@ class ResponseCache:
     """One pool's cache under a policy, with its own clock (ms)."""
 
     def __init__(self, policy: Policy) -> None:
-        entries = guard_entries(policy)
-        version, count = entries[policy.kind].split()
-        texts = "\n".join(entries[f"{policy.kind}/{version}/{number}"] for number in range(int(count)))
         self.now = 1_000_000
         self.pool = f"pool{next(_POOLS)}"
-        self._policy = _library().guard_load(_text(self.pool), _text(texts))
+        self._policy = _library().guard_load(_text(self.pool), _text(_program(policy)))
         assert self._policy
 
     def see(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+from functools import lru_cache
 from random import Random
 from typing import Any
 
@@ -13,6 +14,7 @@ from guard.policies import shipped
 from guard.response_cache import Lookup, ResponseCache, faults
 from nodegate.base.documents import parse
 from nodegate.kinds.policies import load_policy
+from nodegate.policy.values import Policy
 
 OPEN = 'default = "allow"\n[methods.read]\ncache = 60\nfinal = true\nunknown_args = "allow"\n'
 """A method whose responses never expire, whatever its parameters."""
@@ -24,10 +26,14 @@ OWN = b"cache-control: No-Cache\r\n"
 """With this a client gets what a node says."""
 
 
+@lru_cache(maxsize=16)
+def policy_with(kind: str, toml: str) -> Policy:
+    return load_policy(kind, parse(toml, file="policy.toml")).policy if toml else shipped(kind)
+
+
 def new_cache(kind: str = "evm", toml: str = "") -> ResponseCache:
     """Those under the shipped policy with `toml` over it, of a pool whose nodes are at block 5."""
-    policy = load_policy(kind, parse(toml, file="policy.toml")).policy if toml else shipped(kind)
-    made = ResponseCache(policy)
+    made = ResponseCache(policy_with(kind, toml))
     made.see(5)
     return made
 

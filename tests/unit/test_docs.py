@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import tomllib
-from functools import reduce
+from functools import cache, reduce
 from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
@@ -49,10 +49,13 @@ def command_lines() -> list[tuple[str, str]]:
     ]
 
 
+ROOT_COMMAND = get_command(application())
+
+
 @pytest.mark.parametrize(("page", "line"), command_lines())
 def test_a_documented_command_line_parses(page: str, line: str) -> None:
     _, *words = takewhile(lambda word: word[:1] not in tuple("|&;<>"), shlex.split(line, comments=True))
-    command: Any = get_command(application())
+    command: Any = ROOT_COMMAND
     context = command.make_context("nodegate", list(words))
     while words := [*context._protected_args, *context.args] if hasattr(command, "commands") else []:
         name = words[0]
@@ -64,6 +67,7 @@ def test_the_documentation_has_command_lines() -> None:
     assert len(command_lines()) > 10
 
 
+@cache
 def tables() -> dict[str, list[dict[str, Any]]]:
     """The parsed TOML blocks of each page that has some."""
     found = {name: list(map(tomllib.loads, page.blocks("toml"))) for name, page in TEXTS.items()}
@@ -167,6 +171,7 @@ def test_every_link_leads_to_a_file() -> None:
     assert not dead, "\n".join(dead)
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """The names by which a page's headings can be linked to, as GitHub makes them."""
     text = re.sub(r"^```.*?^```", "", page.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)

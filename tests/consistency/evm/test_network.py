@@ -6,7 +6,6 @@ import json
 from typing import Any
 
 import pytest
-from eth_account import Account
 
 from consistency.evm.network import Network
 from consistency.evm.transactions import ACCOUNTS, LARGE_EVERY, Transaction
@@ -22,6 +21,8 @@ def network() -> Network:
 
 @pytest.mark.parametrize("nonce", [0, LARGE_EVERY - 1])
 def test_a_wallet_library_recovers_the_sender_of_a_transaction(nonce: int) -> None:
+    from eth_account import Account  # each worker would spend half a second on it
+
     transaction = Transaction(ACCOUNTS[3], nonce)
     assert Account.recover_transaction(transaction.raw).lower() == transaction.sender
     assert Transaction.parse(transaction.raw) == transaction

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, TypeVar
+
+import msgspec
 
 from nodegate.health.consensus.pool import PoolState
 from nodegate.health.consensus.schedule import Candidate
@@ -136,9 +137,9 @@ def converse(conversation: Conversation[Result], respond: Callable[[Any], object
     """Run a conversation with a node that responds to each JSON-RPC call in this way."""
 
     def answer(body: bytes) -> Answer:
-        calls = json.loads(body)
+        calls = msgspec.json.decode(body)
         document = list(map(respond, calls)) if isinstance(calls, list) else respond(calls)
-        return Answer(status=200, body=json.dumps(document).encode(), duration=Seconds(0.0))
+        return Answer(status=200, body=msgspec.json.encode(document), duration=Seconds(0.0))
 
     try:
         requests = next(conversation)

@@ -38,7 +38,6 @@ def _finish_tls_shutdowns(loop: asyncio.SelectorEventLoop) -> None:
 
 
 def pytest_collection_finish() -> None:
-    gc.collect()
     gc.freeze()
 
 

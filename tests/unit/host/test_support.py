@@ -130,7 +130,7 @@ class Daemon(BaseHTTPRequestHandler):
 
 def test_data_that_the_daemon_does_not_return_is_omitted_with_the_reason() -> None:
     with HTTPServer(("127.0.0.1", 0), Daemon) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         found = {item.name: item for item in support.daemon(f"http://127.0.0.1:{server.server_port}", "key")}
         server.shutdown()

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.base.documents import parse
-from nodegate.kinds.policies import load_policy
+from nodegate.base.kind_files import active_kind_files
+from nodegate.kinds.policies import load_policy, shipped_policy
 from nodegate.policy.check import require_valid
 from nodegate.policy.compiler.dry_run import GuardRequest, validate_request
 from nodegate.policy.controls import exposures, new_exposures
@@ -32,6 +35,7 @@ EVM_READS = (
 KEYS = f'[client]\nkey_required = true\n[keys.ops]\nhash = "{"a" * 64}"\n'
 
 
+@lru_cache(maxsize=1)
 def loaded(kind: str, text: str) -> LoadedPolicy:
     return load_policy(kind, parse(text, file="own.toml"))
 
@@ -61,7 +65,7 @@ def opening(name: str) -> str:
 )
 def test_a_method_that_controls_a_node_is_warned_about_whatever_its_class(kind: str, name: str) -> None:
     assert warned(kind, opening(name)) == [f"methods.{name}"]
-    [change] = differences(load_policy(kind).policy, loaded(kind, opening(name)).policy)
+    [change] = differences(shipped_policy(kind, active_kind_files()), loaded(kind, opening(name)).policy)
     assert change.text.startswith("open, was closed (controls the node: it ")
 
 

@@ -14,6 +14,8 @@ from nodegate.cli import COMMAND_GROUPS, COMMANDS, application, load
 from nodegate.cli.shared.examples import EXAMPLES
 from support.daemon.daemon_double import Command
 
+ROOT_COMMAND = get_command(application())
+
 
 def with_subcommands(command: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
     yield path, command
@@ -78,7 +80,7 @@ def test_every_example_has_a_comment_and_a_valid_command_line(example: str):
     comment, line = example.replace("\\\n", " ").splitlines()
     assert comment.startswith("# ")
     program, name, *words = shlex.split(line.removeprefix("$ ").removeprefix("sudo "))
-    root = get_command(application()).make_context(program, [name])
+    root = ROOT_COMMAND.make_context(program, [name])
     command = load(name)
     context = command.make_context(name, words, parent=root)
     while words := [*context._protected_args, *context.args]:

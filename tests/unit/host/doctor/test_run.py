@@ -123,7 +123,7 @@ async def test_the_outside_check_finds_open_ports_and_exposed_commands(
     ssh = free_port()
     values = {"ssh_listeners": {"value": [{"address": "::", "port": ssh}]}}
     with HTTPServer(("127.0.0.1", 0), Evm) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         wanted = replace(WANTED, node_port=server.server_port, client_port=closed, admin_port=closed)
         found = await run._outside(Host(name="h"), None, Expect(wanted=wanted, kind="evm"), values)

@@ -1,13 +1,19 @@
 from __future__ import annotations
 
 import sys
+from functools import cache
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
 
 from support.hosts.rolefiles import FILES, MODULES
+
+
+@cache
+def compiled(module: str) -> CodeType:
+    return compile((FILES / f"{module}.py").read_text(), module, "exec")
 
 
 @pytest.fixture
@@ -19,7 +25,7 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     for name in MODULES:
         monkeypatch.setitem(sys.modules, f"nodehost.{name}", module := ModuleType(f"nodehost.{name}"))
         module.__package__ = "nodehost"
-        exec(compile((FILES / f"{name}.py").read_text(), name, "exec"), module.__dict__)
+        exec(compiled(name), module.__dict__)
         if name == "facts":
             monkeypatch.setattr(module, "ROOT", str(tmp_path))
         found |= vars(module)

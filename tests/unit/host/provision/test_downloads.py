@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import zipfile
@@ -50,6 +51,9 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setenv(
+        "SSL_CERT_FILE", os.devnull
+    )  # each download would load all of the system's authorities
     with published(tmp_path / "served") as url:
         site = Site(tmp_path / "fleet.toml", tmp_path / "served", url)
         site.draft()

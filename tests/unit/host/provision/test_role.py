@@ -231,18 +231,20 @@ def unused_ports() -> list[int]:
     return [free_port(), free_port()]
 
 
-@pytest.mark.parametrize("command", ["nodehost_look", "nodehost_put"])
-def test_no_module_is_imported_from_the_working_directory(tmp_path: Path, command: str) -> None:
+def test_no_module_is_imported_from_the_working_directory(tmp_path: Path) -> None:
     """On a host, that is the home of the user who logs in."""
     shutil.copytree(ROLE / "roles", tmp_path / "roles")
-    (tmp_path / "roles/nodehost/tasks/main.yml").write_text(TASKS.replace("nodehost_wanted", command))
+    (tmp_path / "roles/nodehost/tasks/main.yml").write_text(
+        TASKS.replace("nodehost_wanted", "[nodehost_look, nodehost_put]")
+    )
     (tmp_path / "play.yml").write_text(PLAYBOOK)
     variables = json.dumps({"out": str(tmp_path / "out"), "ansible_python_interpreter": sys.executable})
     done = play(tmp_path, "-i", "gate1,", "-c", "local", "-e", variables, "play.yml")
     assert done.returncode == 0, done.stdout + done.stderr
-    _, *arguments = json.loads((tmp_path / "out").read_text())
+    look, put = json.loads((tmp_path / "out").read_text())
     (tmp_path / "json.py").write_text("raise SystemExit('the wrong module')\n")
-    done = subprocess.run(
-        [sys.executable, *arguments], input="", cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    assert "JSONDecodeError" in done.stderr, "it gets as far as reading its input"
+    for _, *arguments in (look, put):
+        done = subprocess.run(
+            [sys.executable, *arguments], input="", cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+        assert "JSONDecodeError" in done.stderr, "it gets as far as reading its input"
