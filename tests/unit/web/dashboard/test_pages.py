@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import subprocess
 import sys
@@ -32,9 +33,18 @@ Pages = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
-def pages(tmp_path_factory: pytest.TempPathFactory) -> Pages:
-    """By role and path: the texts, links and rows of the tables."""
-    place = tmp_path_factory.mktemp("pages")
+def pages(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> Pages:
+    """By role and path: the texts, links and rows of the tables. The workers of a run open the pages only once."""
+    own = tmp_path_factory.getbasetemp()
+    with ((own if worker_id == "master" else own.parent) / "pages.json").open("a+") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.seek(0)
+        if not (text := file.read()):
+            file.write(text := open_pages(tmp_path_factory.mktemp("pages")))
+    return json.loads(text)
+
+
+def open_pages(place: Path) -> str:
     done = subprocess.run(
         [sys.executable, str(Path(__file__).with_name("open_pages.py")), str(place), *PATHS],
         capture_output=True,
@@ -45,8 +55,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Pages:
     )
     assert done.returncode == 0, done.stderr
     assert "rror" not in done.stderr
-    found: Pages = json.loads(done.stdout.splitlines()[-1])
-    return found
+    return done.stdout.splitlines()[-1]
 
 
 def cells(page: Any, table: str, *names: str) -> list[list[Any]]:
