@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -159,10 +160,12 @@ def test_front_end_and_kernel_say_the_same_wherever_both_are_understood(name: st
     front = firewall.ufw or firewall.firewalld
     assert front is not None
     assert firewall.ruleset is not None
+    # Verdicts change at the numbers that the rules have.
+    numbers = {int(each) for each in re.findall(r"\b\d{1,5}\b", (DATA / f"{name}.json").read_text())}
+    ports = {number + step for number in numbers for step in (-1, 0, 1)} & set(range(20_000))
+    ports |= set(range(0, 20_000, 97))
     asked = [
-        Packet(source=source, interface="eth0", port=port)
-        for port in range(0, 20_000, 7)
-        for source in PUBLIC_SOURCES
+        Packet(source=source, interface="eth0", port=port) for port in ports for source in PUBLIC_SOURCES
     ]
     for packet in asked:
         kernel = firewall.ruleset.action_for(packet)
