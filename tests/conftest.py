@@ -38,7 +38,6 @@ pytest_plugins = [
     "support.plugins.seeds",
     "support.plugins.suites",
     "support.plugins.selection",
-    "support.plugins.workers",
 ]
 
 # Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.

@@ -8,7 +8,6 @@ import pytest
 
 from support.daemon.forked import run_forked
 from support.hosts.hostimage import CACHE
-from support.plugins.workers import is_needed
 
 PROPERTY = """
 import random
@@ -175,14 +174,6 @@ def test_a_run_that_is_killed_has_named_its_failures(pytester: pytest.Pytester) 
     pytester.makepyfile(test_run=KILLED_RUN)
     result = run_pytest(pytester, "-p", "support.plugins.failures")
     result.stdout.fnmatch_lines(["test_run.py::test_fails failed in call: ValueError: no leader"])
-
-
-@pytest.mark.parametrize("when", ["setup", "call", "teardown"])
-@pytest.mark.parametrize("outcome", ["passed", "failed", "skipped"])
-def test_a_worker_reports_all_but_a_short_set_up_or_teardown_that_passed(when: str, outcome: str) -> None:
-    report = {"when": when, "outcome": outcome, "duration": 0.0}
-    assert is_needed("testreport", {"data": report}) is (when == "call" or outcome != "passed")
-    assert is_needed("testreport", {"data": report | {"duration": 1.0}})
 
 
 def test_strict_skips_fail_unless_they_are_expected(pytester: pytest.Pytester) -> None:

@@ -74,9 +74,7 @@ async def start(
 def fork_server() -> str:
     """The path of the fork server for `nodegate`, which is started unless this process has been given one."""
     if not _SERVER:
-        use_fork_server(
-            _start_server("preloaded", _start_server("preloaded_relay", " " * RELAY_COMMAND_BYTES))
-        )
+        use_fork_server(start_server("preloaded", start_server("preloaded_relay", " " * RELAY_COMMAND_BYTES)))
         client = Path(forking.__file__).with_name("stand_in.py")
         program = forked_nodegate()
         program.write_text(
@@ -96,7 +94,7 @@ def use_fork_server(path: str) -> None:
     _SERVER[:] = [path]
 
 
-def _start_server(module: str, argument: str) -> str:
+def start_server(module: str, argument: str) -> str:
     """Start a fork server, and return the path of its socket."""
     folder = tempfile.mkdtemp(prefix="ngf-")
     path = f"{folder}/requests"

@@ -45,11 +45,11 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.fixture(scope="module")
-def start() -> Iterator[Callable[..., tuple[subprocess.Popen[str], str]]]:
+def start() -> Iterator[Callable[..., tuple[Forked, str]]]:
     """`start(*arguments)` runs `nodegate lab nodes` and returns it with its first line."""
     started = []
 
-    def begin(*arguments: str) -> tuple[subprocess.Popen[str], str]:
+    def begin(*arguments: str) -> tuple[Forked, str]:
         process = Forked(["nodegate", "lab", "nodes", *arguments], stdout=subprocess.PIPE, text=True)
         started.append(process)
         assert process.stdout is not None

@@ -51,9 +51,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setenv("no_proxy", "*")
-    monkeypatch.setenv(
-        "SSL_CERT_FILE", os.devnull
-    )  # each download would load all of the system's authorities
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)  # each download would load the system's CAs
     with published(tmp_path / "served") as url:
         site = Site(tmp_path / "fleet.toml", tmp_path / "served", url)
         site.draft()

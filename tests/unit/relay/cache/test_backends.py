@@ -212,7 +212,7 @@ def put(key, size):
 """
 
 
-def writer(directory: Path, max_bytes: int, program: str) -> subprocess.Popen[str]:
+def writer(directory: Path, max_bytes: int, program: str) -> Forked:
     command = ["python", "-c", WRITER + program, str(directory), str(max_bytes)]
     return Forked(command, stdout=subprocess.PIPE, text=True)
 

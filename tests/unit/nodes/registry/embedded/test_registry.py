@@ -64,7 +64,7 @@ class Process:
 
     def __init__(self, path: Path, *arguments: str) -> None:
         command = ["python", registry_process.__file__, str(path), *arguments]
-        self.child = Forked(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
+        self.child = Forked(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def line(self) -> str:
         assert self.child.stdout is not None
