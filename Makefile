@@ -3,6 +3,8 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
 VENV := .venv/bin
+# With it, each process would compile nodegate and its libraries again.
+unexport PYTHONDONTWRITEBYTECODE
 INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package-lock.json src/nodegate/__init__.py
 
 GUARD := src/nodegate/haproxy/guard
@@ -44,11 +46,10 @@ guard:
 demo: .venv/.ready-run guard ## five simulated nodes behind a gateway, and what happens to them
 	@$(VENV)/nodegate demo
 
-# With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate again.
 # The hash seed decides the order of sets, and thereby some generated examples.
 SEED := 1
 WORKERS := 4
-TEST_ENV = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED)
+TEST_ENV = PYTHONHASHSEED=$(SEED)
 TEST_OPTIONS = -n $(WORKERS) --dist worksteal --randomly-seed=$(SEED)
 PYTEST = $(TEST_ENV) $(VENV)/pytest $(TEST_OPTIONS)
 # These tests have time limits, so they run one at a time.
