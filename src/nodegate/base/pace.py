@@ -30,6 +30,15 @@ def until_tick(interval: float) -> float:
     return tick_delay(asyncio.get_running_loop().time(), interval)
 
 
+async def wait_at_most(seconds: float | None, waiting: Awaitable[object]) -> bool:
+    """Await `waiting`, but cancel it after `seconds` (None: never). Returns whether it has finished in time."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await waiting
+            return True
+    return False
+
+
 class Pace:
     def __init__(self) -> None:
         self._busy = asyncio.Event()
@@ -51,6 +60,4 @@ class Pace:
         if not self.is_idle or seconds >= IDLE_INTERVAL:
             await asyncio.sleep(seconds)
             return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(max(seconds, until_tick(IDLE_INTERVAL))):
-                await self._busy.wait()
+        await wait_at_most(max(seconds, until_tick(IDLE_INTERVAL)), self._busy.wait())

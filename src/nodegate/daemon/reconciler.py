@@ -7,13 +7,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from time import process_time
 
 from nodegate.base.memo import CallMemo, Memo, trim_fleet_caches
 from nodegate.base.net.backoff import MAX_WAIT, Throttled
-from nodegate.base.pace import IDLE_INTERVAL
+from nodegate.base.pace import IDLE_INTERVAL, wait_at_most
 from nodegate.components import GatewayContext
 from nodegate.daemon.config_builder import DesiredConfigBuilder
 from nodegate.daemon.consensus import ConsensusChecker
@@ -267,10 +266,8 @@ class Reconciler:
         idle_until = self._clock.now() + IDLE_INTERVAL - interval
         while True:
             self.heartbeats += 1
-            with suppress(TimeoutError):
-                async with asyncio.timeout(interval):
-                    await self._wake.wait()
-                    return
+            if await wait_at_most(interval, self._wake.wait()):
+                return
             if not self.context.pace.is_idle or self._clock.now() >= idle_until or await self._has_requests():
                 return
 

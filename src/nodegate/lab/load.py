@@ -13,13 +13,13 @@ import time
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Any, Final, Self
 
 from nodegate.base.net.addresses import url_port
+from nodegate.base.pace import wait_at_most
 from nodegate.base.text.redaction import shown_url
 from nodegate.errors import Malformed, Refused, Unsafe
 from nodegate.lab.http1 import Response, read_response
@@ -270,9 +270,7 @@ class Load:
         due = self._started + index / self.options.rate
         if due >= self._started + self.options.duration:
             return None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(max(0.0, due - time.monotonic())):
-                await self._stopping.wait()
+        await wait_at_most(max(0.0, due - time.monotonic()), self._stopping.wait())
         if self._stopping.is_set():
             return None
         return due

@@ -11,6 +11,7 @@ from email.utils import formatdate
 from functools import lru_cache
 from typing import Any, Final, cast
 
+from nodegate.base.pace import wait_at_most
 from nodegate.lab import http1
 from nodegate.lab.chain import ChainNode
 from nodegate.lab.faults import Fault, FaultName
@@ -115,11 +116,8 @@ class NodeServer:
 
     async def fault_delay(self) -> None:
         while (fault := self.fault) is not None and fault.name in {FaultName.HANG, FaultName.SLOW}:
-            changed = self._changed
-            try:
-                async with asyncio.timeout(fault.seconds if fault.name is FaultName.SLOW else None):
-                    await changed.wait()
-            except TimeoutError:
+            seconds = fault.seconds if fault.name is FaultName.SLOW else None
+            if not await wait_at_most(seconds, self._changed.wait()):
                 return
 
     async def _run_serialised(self, work: Work) -> Reply:
@@ -130,12 +128,9 @@ class NodeServer:
             await asyncio.sleep(seconds)
             return await self._run_steps(work)
         self._interrupt.clear()
-        try:
-            async with asyncio.timeout(seconds):
-                await self._interrupt.wait()
-        except TimeoutError:
-            return await self._run_steps(work)
-        return work.interrupted()
+        if await wait_at_most(seconds, self._interrupt.wait()):
+            return work.interrupted()
+        return await self._run_steps(work)
 
     async def _run_steps(self, work: Work) -> Reply:
         if work.interrupts:

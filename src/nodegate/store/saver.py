@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import Unavailable
 from nodegate.ports import Clock
 
@@ -45,9 +45,7 @@ class Saver:
 
     async def _run(self) -> None:
         while self._dirty:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(SAVE_DELAY, self._not_before - self._clock.now())):
-                    await self._flush_now.wait()
+            await wait_at_most(max(SAVE_DELAY, self._not_before - self._clock.now()), self._flush_now.wait())
             self._dirty = False
             began = self._clock.now()
             try:

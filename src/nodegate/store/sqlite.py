@@ -3,13 +3,12 @@ keeps them for itself."""
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from nodegate.base.files.sqlite import DatabaseSpec, SqliteStore
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import Conflict, NotFound
 from nodegate.model import Seconds
 from nodegate.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock, version_of
@@ -62,9 +61,7 @@ class SqliteKeys(SqliteStore):
     ) -> Listing:
         """List the keys with `prefix`; with an `index`, first wait up to `wait` seconds for a change."""
         if index:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait):
-                    await self.next_index(lambda db: _index(db, prefix), index, POLL_INTERVAL)
+            await wait_at_most(wait, self.next_index(lambda db: _index(db, prefix), index, POLL_INTERVAL))
         return await self.transact(lambda db: _listing(db, prefix), write=False)
 
     async def put(self, key: str, value: bytes, *, version: int | None = None) -> int:

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import msgspec
 
-from nodegate.base.pace import until_tick
+from nodegate.base.pace import until_tick, wait_at_most
 from nodegate.components import GatewayContext
 from nodegate.errors import NodegateError, NotFound
 from nodegate.model import Intent, Node
@@ -57,8 +57,7 @@ class Suspensions:
         while True:
             self._reported.clear()
             await self.apply()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._reported.wait(), until_tick(READ_INTERVAL))
+            await wait_at_most(until_tick(READ_INTERVAL), self._reported.wait())
 
     async def apply(self) -> None:
         """Suspend the owners whose nodes were reported for false results, and then refresh `by_owner` from the

@@ -18,7 +18,7 @@ from typing import Literal, TypeVar
 
 from nodegate.base.files import reserve, sqlite_journal
 from nodegate.base.files.private import locked, set_aside
-from nodegate.base.pace import until_tick
+from nodegate.base.pace import until_tick, wait_at_most
 from nodegate.errors import Unavailable
 
 T = TypeVar("T")
@@ -248,9 +248,7 @@ class SqliteStore:
             found = await self.transact(index, write=False)
             if found != after:
                 return found
-            with suppress(TimeoutError):
-                async with asyncio.timeout(until_tick(every)):
-                    await written.wait()
+            await wait_at_most(until_tick(every), written.wait())
 
     async def close(self) -> None:
         """Close the file; waiting and later calls raise Unavailable. Idempotent."""

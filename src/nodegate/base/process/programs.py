@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from nodegate.base.files.memory import memory_file
 from nodegate.base.files.reserve import NO_SPACE
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import Unavailable
 
 MAX_OUTPUT_BYTES = 64 * 1024 * 1024
@@ -125,10 +126,8 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
     for number in signals:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_TIMEOUT):
-                await process.wait()
-                return
+        if await wait_at_most(EXIT_TIMEOUT, process.wait()):
+            return
 
 
 def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:

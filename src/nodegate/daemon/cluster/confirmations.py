@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote
 
 from pydantic import BaseModel, ValidationError
 
+from nodegate.base.pace import wait_at_most
 from nodegate.daemon.cluster.bans import ROUNDING
 from nodegate.daemon.cluster.members import Member
 from nodegate.errors import NodegateError, NotFound
@@ -160,10 +161,8 @@ class Confirmations:
             except NodegateError:
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
-            with suppress(TimeoutError):
-                timeout = CHECK_INTERVAL if is_waiting else None
-                async with asyncio.timeout(timeout):
-                    await self._wake.wait()
+            timeout = CHECK_INTERVAL if is_waiting else None
+            await wait_at_most(timeout, self._wake.wait())
 
     async def _check_requests(self) -> bool:
         """Confirm each request of another gateway whose change this gateway already enforces. Returns True if any

@@ -15,7 +15,7 @@ import aiohttp
 
 from nodegate import __version__
 from nodegate.base.files.reserve import release_inodes
-from nodegate.base.pace import until_tick
+from nodegate.base.pace import until_tick, wait_at_most
 from nodegate.base.process.programs import spawn_detached
 from nodegate.errors import Unavailable
 from nodegate.haproxy.config.releases import is_too_old
@@ -242,9 +242,7 @@ async def _readable(watched: socket.socket, seconds: float) -> bool:
     loop = asyncio.get_running_loop()
     loop.add_reader(watched, readable.set)
     try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await readable.wait()
+        await wait_at_most(seconds, readable.wait())
         return readable.is_set()
     finally:
         loop.remove_reader(watched)

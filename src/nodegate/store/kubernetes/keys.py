@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import Unavailable
 from nodegate.model import Seconds
 from nodegate.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock
@@ -97,9 +98,7 @@ class KubernetesKeys:
         if not index or not self._watches.keys() >= set(parts):
             await self.refresh(parts)
         if index:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait):
-                    await self.changed(parts, index)
+            await wait_at_most(wait, self.changed(parts, index))
         entries = (pair for part in parts for pair in self.shards[part].contents.entries.items())
         found = {key: entry for key, entry in entries if key.startswith(prefix)}
         listing = Listing(entries=dict(sorted(found.items())), index=self.index(parts))
