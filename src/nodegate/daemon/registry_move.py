@@ -50,7 +50,7 @@ from nodegate.settings.sections import Settings
 from nodegate.store.consul.keys import KeyValues as ConsulKeys
 from nodegate.store.kubernetes.keys import KubernetesKeys
 from nodegate.store.recovery.store import NODES_PREFIX
-from nodegate.store.sqlite import SqliteKeys
+from nodegate.store.sqlite import SqliteKeys, read_values
 from nodegate.trust import suspensions
 from nodegate.trust.distrust import keep_distrust
 
@@ -272,7 +272,7 @@ async def _read_replicated(directory: StateDir, clock: Clock) -> Contents:
         raise Unavailable(
             "this gateway has never had the cluster's state, or has used another registry since: move it from another one"
         )
-    async with _database(directory.path / REPLICATED_FILE, clock) as keys:
+    async with SqliteKeys(directory.path / REPLICATED_FILE, clock) as keys:
         records = await _values(keys, NODES_PREFIX)
         values = await _values(keys, *_PREFIXES)
     if not is_member:  # with `cluster.enabled = false`, the registry held only the nodes
@@ -341,7 +341,7 @@ class _Store:
         if bans.fault is not None:
             raise Unavailable(bans.fault)
         for prefix, name in _DATABASES.items():
-            async with _database(self.directory.path / name, self.clock) as keys:
+            async with SqliteKeys(self.directory.path / name, self.clock) as keys:
                 await _write(keys, {key: value for key, value in values.items() if key.startswith(prefix)})
 
 
@@ -356,9 +356,7 @@ async def _read_files(directory: StateDir, clock: Clock) -> dict[str, bytes]:
         if not ban.automatic:
             values[ban_key(ban.client)] = record_json(BanRecord(until=ban.until, at=now, node=ban.node))
     for prefix, name in _DATABASES.items():
-        if (directory.path / name).exists():
-            async with _database(directory.path / name, clock) as keys:
-                values |= await _values(keys, prefix)
+        values |= await read_values(directory.path / name, clock, prefix)
     return values
 
 
@@ -366,15 +364,6 @@ async def _ban_file(directory: StateDir) -> BanFile:
     file = BanFile(Paths(directory=directory.path / "haproxy").bans)
     await file.load()
     return file
-
-
-@asynccontextmanager
-async def _database(file: Path, clock: Clock) -> AsyncIterator[KeyValues]:
-    keys = SqliteKeys(file, clock)
-    try:
-        yield keys
-    finally:
-        await keys.close()
 
 
 @asynccontextmanager

@@ -18,7 +18,7 @@ from nodegate.base.files.sqlite import (
     create_schema,
     open_database,
 )
-from nodegate.base.files.sqlite_journal import has_commits, wal_of
+from nodegate.base.files.sqlite_journal import has_commits, pragma, wal_of
 from nodegate.errors import Unavailable
 
 
@@ -53,7 +53,7 @@ class DatabaseFile(SqliteFile):
     def _ready(self) -> sqlite3.Connection:
         found = fingerprint(self._path)
         unchanged = found is not None and found == self._last_fingerprint
-        if self._db is not None and unchanged and _commits(self._db) == self._commits:
+        if self._db is not None and unchanged and pragma(self._db, "data_version") == self._commits:
             return self._db
         self.close()
         if found is None:
@@ -64,7 +64,7 @@ class DatabaseFile(SqliteFile):
                 )
             self._create()
         self._db = self._connect()
-        self._commits = _commits(self._db)
+        self._commits = pragma(self._db, "data_version")
         self._seen = True
         self._last_fingerprint = fingerprint(self._path)
         return self._db
@@ -111,7 +111,7 @@ class DatabaseFile(SqliteFile):
         # A UnicodeDecodeError means a damaged file: SQLite's error message quotes the corrupt schema, and Python fails
         # to decode that message.
         if isinstance(error, UnicodeDecodeError):
-            return _damage_message(path, "its schema is not text", self._cost_of_new_file)
+            return self._damage_message("its schema is not text")
         if isinstance(error, NewerSchema):
             return (
                 f"registry {path} was written by a newer nodegate ({error}); run that version, or point --state to "
@@ -119,7 +119,15 @@ class DatabaseFile(SqliteFile):
             )
         if advice := _ADVICE.get(code_of(error)):
             return f"registry {path} {advice.replace('FILE', str(path))} ({error})"
-        return _damage_message(path, str(error), self._cost_of_new_file)
+        return self._damage_message(str(error))
+
+    def _damage_message(self, problem: str) -> str:
+        path = self._path
+        detail = " ".join(problem.removeprefix("*** in database main ***").split())
+        return (
+            f"registry {path} is damaged ({detail}); nodegate leaves it as it is. Put a backup in its place{_backup_hint(path)}, "
+            f"or rescue it with `sqlite3 {path} .recover`; to begin with an empty one, move it away and restart: {self._cost_of_new_file}"
+        )
 
 
 def backup_of(path: Path) -> Path:
@@ -134,20 +142,6 @@ def _backup_hint(path: Path) -> str:
     # The suggested command first deletes the write-ahead log, or SQLite would apply it to the restored backup.
     removal = f"rm -f {wal_of(path)} && " if has_commits(path) else ""
     return f" (`{removal}cp {backup} {path}` restores nodegate's own backup)"
-
-
-def _commits(db: sqlite3.Connection) -> int:
-    """A number that changes whenever another connection, of this process or another, has committed."""
-    version: int = db.execute("PRAGMA data_version").fetchone()[0]
-    return version
-
-
-def _damage_message(path: Path, problem: str, cost_of_new_file: str) -> str:
-    detail = " ".join(problem.removeprefix("*** in database main ***").split())
-    return (
-        f"registry {path} is damaged ({detail}); nodegate leaves it as it is. Put a backup in its place{_backup_hint(path)}, "
-        f"or rescue it with `sqlite3 {path} .recover`; to begin with an empty one, move it away and restart: {cost_of_new_file}"
-    )
 
 
 _LOCKED = "is locked by another program (`fuser FILE` names it); once that has ended, repeat any change that has failed"

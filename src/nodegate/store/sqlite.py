@@ -4,7 +4,7 @@ keeps them for itself."""
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from nodegate.base.files.sqlite import DatabaseSpec, SqliteStore
@@ -87,6 +87,23 @@ class SqliteKeys(SqliteStore):
             _put(db, key, None, version, now)
 
         await self.transact(work)
+
+
+async def read_values(file: Path, clock: Clock, *prefixes: str) -> dict[str, bytes]:
+    """The values below `prefixes` in the key-value store in `file`; empty if there is no such file. Raises
+    Unavailable."""
+    async with SqliteKeys(file, clock) as keys:
+        if not keys.path.exists():
+            return {}
+        listings = [await keys.below(prefix) for prefix in prefixes]
+    return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
+
+
+async def write_values(file: Path, clock: Clock, values: Mapping[str, bytes]) -> None:
+    """Store all `values` or none in the key-value store in `file`. Raises Unavailable."""
+    if values:
+        async with SqliteKeys(file, clock) as keys:
+            await keys.put_all([(key, value, None) for key, value in values.items()])
 
 
 def _get(db: sqlite3.Connection, key: str) -> Entry | None:

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Literal, Self, TypeVar
 
 from nodegate.base.files import reserve, sqlite_journal
 from nodegate.base.files.private import locked, set_aside
@@ -232,6 +232,12 @@ class SqliteStore:
         # waiter wakes.
         self._written = asyncio.Event()
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
     async def transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool = True) -> T:
         """Run `SqliteFile.transact` in the store's thread."""
         result = await self._run(lambda: self._file.transact(work, write=write))
@@ -312,9 +318,7 @@ def _is_empty(db: sqlite3.Connection) -> bool:
 
 def _header_ids(db: sqlite3.Connection) -> tuple[int, int]:
     """The file's application id and schema version; (0, 0) for a new one."""
-    application: int = db.execute("PRAGMA application_id").fetchone()[0]
-    schema: int = db.execute("PRAGMA user_version").fetchone()[0]
-    return application, schema
+    return sqlite_journal.pragma(db, "application_id"), sqlite_journal.pragma(db, "user_version")
 
 
 def _verify(db: sqlite3.Connection, form: DatabaseSpec) -> None:

@@ -27,7 +27,7 @@ from nodegate.model import Instant, Seconds
 from nodegate.monitoring.alerting.store import MAX_ROWS, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind
 from nodegate.ports import Clock
-from nodegate.store.sqlite import SqliteKeys
+from nodegate.store.sqlite import read_values, write_values
 from nodegate.web.dashboard import passwords
 
 R = TypeVar("R", KeyRecord, PlanRecord)
@@ -127,12 +127,7 @@ class LaterRestrictions:
             if is_missing or (older is not None and plan.restricts(older)):
                 newer[PLANS_PREFIX + plan.name] = encode(plan)
                 self.kept.append(f"the later version of the plan {plan.name}")
-        if newer:
-            keys = SqliteKeys(self.backup.path / KEYS_FILE, self.clock)
-            try:
-                await keys.put_all([(key, value, None) for key, value in newer.items()])
-            finally:
-                await keys.close()
+        await write_values(self.backup.path / KEYS_FILE, self.clock, newer)
         if unverified:
             self.warnings.append(
                 f"these API keys may work again even if they were revoked or rotated after the backup: {listed(unverified, limit=MAX_LISTED)}; "
@@ -211,15 +206,7 @@ class LaterRestrictions:
             os.utime(copy, (0, path.stat().st_mtime))
 
     async def _read_keys(self, directory: Path) -> dict[str, bytes]:
-        file = directory / KEYS_FILE
-        if not file.exists():
-            return {}
-        keys = SqliteKeys(file, self.clock)
-        try:
-            listings = [await keys.below(prefix) for prefix in (PREFIX, PLANS_PREFIX)]
-            return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
-        finally:
-            await keys.close()
+        return await read_values(directory / KEYS_FILE, self.clock, PREFIX, PLANS_PREFIX)
 
 
 def _newest(kind: type[R], *stores: Mapping[str, bytes]) -> dict[tuple[str, float], R]:

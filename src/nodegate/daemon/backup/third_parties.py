@@ -5,13 +5,11 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import AsyncIterator, Collection, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
 
-from nodegate.base.files.sqlite import SqliteStore
 from nodegate.errors import Malformed, Unavailable
 from nodegate.model import Intent, Node
 from nodegate.nodes.records.node import read_record, write_record
@@ -20,12 +18,10 @@ from nodegate.nodes.registry.make import REPLICATED_FILE, SQLITE_FILE
 from nodegate.ports import Clock
 from nodegate.store.recovery import copy
 from nodegate.store.recovery.store import NODES_PREFIX
-from nodegate.store.sqlite import SqliteKeys
+from nodegate.store.sqlite import read_values, write_values
 from nodegate.trust import suspensions
 from nodegate.trust.distrust import keep_distrust
 from nodegate.web.portal import queries
-
-S = TypeVar("S", bound=SqliteStore)
 
 FILES = (SQLITE_FILE, REPLICATED_FILE, copy.FILE, suspensions.FILE, queries.FILE)
 PREFIXES = (NODES_PREFIX, suspensions.PREFIX)
@@ -74,15 +70,14 @@ class LaterDistrust:
         self._suspensions = {key: value for key, value in later.items() if key.startswith(suspensions.PREFIX)}
         self._expelled = await self._carry_over_registrations()
         if (self.backup / REPLICATED_FILE).exists():
-            await self._put(
-                REPLICATED_FILE, self._changed_keys(await self._keys(self.backup, REPLICATED_FILE))
-            )
+            stored = await self._keys(self.backup / REPLICATED_FILE)
+            await write_values(self.backup / REPLICATED_FILE, self.clock, self._changed_keys(stored))
         if (self.backup / SQLITE_FILE).exists():
-            async with _closing(SqliteRegistry(self.backup / SQLITE_FILE, self.clock)) as file:
+            async with SqliteRegistry(self.backup / SQLITE_FILE, self.clock) as file:
                 if nodes := self._changed_nodes((await file.read()).nodes):
                     await file.put_all(nodes)
-            stored = await self._keys(self.backup, suspensions.FILE)
-            await self._put(suspensions.FILE, self._missing_suspensions(stored))
+            stored = await self._keys(self.backup / suspensions.FILE)
+            await write_values(self.backup / suspensions.FILE, self.clock, self._missing_suspensions(stored))
         return self._changed_keys(saved) if saved else {}
 
     def _changed_keys(self, values: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -120,7 +115,7 @@ class LaterDistrust:
         for file in sorted(filter(Path.exists, files), key=_changed_at):
             try:
                 if file.name == SQLITE_FILE:
-                    async with _closing(SqliteRegistry(file, self.clock)) as registry:
+                    async with SqliteRegistry(file, self.clock) as registry:
                         nodes = (await registry.read()).nodes
                     values |= {NODES_PREFIX + node.id: _record(node, None) for node in nodes}
                 elif file.name == copy.FILE:
@@ -128,10 +123,10 @@ class LaterDistrust:
                 elif file.name == suspensions.FILE:
                     # Skip the suspensions that the backup's copy of this file has too. They may be outdated, because a
                     # move to another registry leaves the file behind.
-                    saved = await self._keys(self.backup, file.name)
-                    values |= dict((await self._keys(self.previous, file.name)).items() - saved.items())
+                    saved = await self._keys(self.backup / file.name)
+                    values |= dict((await self._keys(file)).items() - saved.items())
                 else:
-                    values |= await self._keys(self.previous, file.name)
+                    values |= await self._keys(file)
             except Unavailable as error:
                 self.warnings.append(f"later decisions about third parties may be lost: {error}")
         return values
@@ -142,7 +137,7 @@ class LaterDistrust:
         if not (self.previous / queries.FILE).exists():
             return set()
         try:
-            async with _closing(queries.Store(self.previous / queries.FILE)) as store:
+            async with queries.Store(self.previous / queries.FILE) as store:
                 decisions = await store.transact(queries.decisions)
         except Unavailable as error:
             self.warnings.append(f"the bans of the registration page are the backup's: {error}")
@@ -157,28 +152,11 @@ class LaterDistrust:
                 self._keep(f"the end of the registration of {registration.url}")
             return {each.node_id for each in ended if each.node_id is not None}
 
-        async with _closing(queries.Store(self.backup / queries.FILE)) as store:
+        async with queries.Store(self.backup / queries.FILE) as store:
             return await store.transact(adopt)
 
-    async def _keys(self, directory: Path, name: str) -> dict[str, bytes]:
-        if not (file := directory / name).exists():
-            return {}
-        async with _closing(SqliteKeys(file, self.clock)) as keys:
-            listings = [await keys.below(prefix) for prefix in PREFIXES]
-        return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
-
-    async def _put(self, name: str, values: Mapping[str, bytes]) -> None:
-        if values:
-            async with _closing(SqliteKeys(self.backup / name, self.clock)) as keys:
-                await keys.put_all([(key, value, None) for key, value in values.items()])
-
-
-@asynccontextmanager
-async def _closing(store: S) -> AsyncIterator[S]:
-    try:
-        yield store
-    finally:
-        await store.close()
+    async def _keys(self, file: Path) -> dict[str, bytes]:
+        return await read_values(file, self.clock, *PREFIXES)
 
 
 def _changed_at(database: Path) -> float:

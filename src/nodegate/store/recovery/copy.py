@@ -192,13 +192,11 @@ class Copy:
 async def values_of(file: Path, prefixes: tuple[str, ...]) -> dict[str, bytes]:
     """Read the keys below `prefixes` from `file`, a gateway's saved copy of the shared keys. It does not matter which
     store the copy was made from. Raises Unavailable."""
-    database = SqliteStore(SqliteFile(file, _SPEC), "registry copy")
     try:
-        _, records = await database.transact(_read, write=False)
+        async with SqliteStore(SqliteFile(file, _SPEC), "registry copy") as database:
+            _, records = await database.transact(_read, write=False)
     except ValidationError as error:
         raise Unavailable(f"{file} has an invalid header") from error
-    finally:
-        await database.close()
     return {key: each.value for key, each in records.items() if each.value and key.startswith(prefixes)}
 
 
