@@ -8,6 +8,7 @@ import sqlite3
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 
 from pydantic import BaseModel, Field, ValidationError
@@ -47,6 +48,8 @@ _TABLES = """
 # The format of the SQLite file with the local copy of the shared keys; its application id is "nodc" in ASCII.
 _SPEC = DatabaseSpec(name="copy of the registry", application=0x6E6F6463, schema=1, tables=_TABLES)
 _DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+_COLUMNS = attrgetter("value", "stamp", "version", "container", "checkpoint", "deleted_at")
+"""Returns a record's columns. They have the same order in the table and in `Record`."""
 
 
 class Header(BaseModel):
@@ -203,17 +206,7 @@ async def values_of(file: Path, prefixes: tuple[str, ...]) -> dict[str, bytes]:
 def _read(db: sqlite3.Connection) -> tuple[Header | None, dict[str, Record]]:
     row = db.execute("SELECT document FROM header").fetchone()
     rows = db.execute("SELECT key, value, stamp, version, container, checkpoint, deleted_at FROM records")
-    records = {
-        key: Record(
-            value=value,
-            stamp=stamp,
-            version=version,
-            container=container,
-            checkpoint=checkpoint,
-            deleted_at=deleted_at,
-        )
-        for key, value, stamp, version, container, checkpoint, deleted_at in rows
-    }
+    records = {key: Record(*columns) for key, *columns in rows}
     if row is None:
         return None, records
     return Header.model_validate_json(row[0]), records
@@ -229,13 +222,4 @@ def _write(
         if each is None:
             db.execute("DELETE FROM records WHERE key = ?", (key,))
         else:
-            row = (
-                key,
-                each.value,
-                each.stamp,
-                each.version,
-                each.container,
-                each.checkpoint,
-                each.deleted_at,
-            )
-            db.execute("INSERT OR REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+            db.execute("INSERT OR REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?, ?)", (key, *_COLUMNS(each)))

@@ -18,7 +18,7 @@ from nodegate.ports import Entry
 from nodegate.store.recovery.store import Container
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Record:
     """A key in the gateway's local copy, as last seen in the shared store.
 
