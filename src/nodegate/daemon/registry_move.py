@@ -13,6 +13,7 @@ from urllib.parse import unquote
 
 from nodegate.base.files.private import read_private, write_private
 from nodegate.base.memo import Memo
+from nodegate.base.text.formats import abridged
 from nodegate.daemon import policy_history
 from nodegate.daemon.backup.third_parties import suspended_owners
 from nodegate.daemon.cluster import first_sync
@@ -202,8 +203,7 @@ async def move(
         contents = _keeping_distrust(contents, present)
         changes = changes_for(contents, present)
         if changes.conflicts and not overwrite:
-            more = len(changes.conflicts) - MAX_LISTED
-            listed = ", ".join(changes.conflicts[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
+            listed = abridged(changes.conflicts, MAX_LISTED)
             raise Conflict(
                 f"the target has other state: {listed}. Nothing was moved; --replace overwrites it"
             )

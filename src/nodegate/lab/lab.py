@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Literal, Self, TypeVar, cast
 
+from nodegate.base.text.formats import abridged
 from nodegate.errors import Conflict, NotFound, Refused
 from nodegate.lab import faults
 from nodegate.lab.beacon.node import EVENTS_PATH, BeaconChain, BeaconNode
@@ -128,7 +129,8 @@ class Lab:
         try:
             return self._nodes[name]
         except KeyError:
-            raise NotFound(f"this lab has no node {name!r}: it has {_format_names(self._nodes)}") from None
+            names = abridged(list(self._nodes), 5) or "none"
+            raise NotFound(f"this lab has no node {name!r}: it has {names}") from None
 
     async def start(
         self,
@@ -332,11 +334,3 @@ async def _shut_down(node: NodeServer) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _format_names(names: Iterable[str]) -> str:
-    listed = list(names)
-    shown = ", ".join(listed[:5])
-    if len(listed) > 5:
-        return f"{shown} and {len(listed) - 5} more"
-    return shown or "none"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from nodegate.base.text.formats import abridged
 from nodegate.policy.active import ActivePolicy
 from nodegate.policy.values import Policy
 from nodegate.settings.sections import GatewaySettings
@@ -25,35 +26,15 @@ def key_notes(
     check it."""
     guarded = {pool for policy in in_use for pool in policy.pools}
     unguarded = set(pools_with_nodes) - guarded
-    if gateway.key_required:
-        return _unusable_note({pool for pool in unguarded if gateway.requires_key(pool)})
     closed = {pool for policy in in_use if policy.loaded.policy.client.key_required for pool in policy.pools}
-    if not closed:
-        return ()
-    return _open_note((guarded | unguarded) - closed)
-
-
-def _open_note(pools: set[str]) -> tuple[str, ...]:
+    if gateway.key_required:
+        pools = {pool for pool in unguarded if gateway.requires_key(pool)}
+        problem = "these pools refuse all requests, because they have no policy to check the required API key"
+        advice = "set pools.NAME.policy, or list them in gateway.keyless_pools"
+    else:
+        pools = (guarded | unguarded) - closed if closed else set()
+        problem = "some pools require an API key, but these serve requests without one"
+        advice = "set gateway.key_required = true, and list intended exceptions in gateway.keyless_pools"
     if not pools:
         return ()
-    return (
-        f"some pools require an API key, but these serve requests without one: {_names(pools)}; "
-        "set gateway.key_required = true, and list intended exceptions in gateway.keyless_pools",
-    )
-
-
-def _unusable_note(pools: set[str]) -> tuple[str, ...]:
-    if not pools:
-        return ()
-    return (
-        f"these pools refuse all requests, because they have no policy to check the required API key: {_names(pools)}; "
-        "set pools.NAME.policy, or list them in gateway.keyless_pools",
-    )
-
-
-def _names(pools: set[str]) -> str:
-    named = ", ".join(sorted(pools)[:MAX_NAMED_POOLS])
-    others = len(pools) - MAX_NAMED_POOLS
-    if others > 0:
-        return f"{named} and {others} more"
-    return named
+    return (f"{problem}: {abridged(sorted(pools), MAX_NAMED_POOLS)}; {advice}",)

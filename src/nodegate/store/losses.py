@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 
+from nodegate.base.text.formats import abridged
 from nodegate.model import Intent, Loss, Node, Source
 from nodegate.ports import Registry
 
@@ -50,10 +51,7 @@ def joined(first: Loss | None, second: Loss | None) -> Loss | None:
 
 
 def format_ids(nodes: Sequence[str]) -> str:
-    text = ", ".join(nodes[:MAX_NAMED_NODES])
-    if len(nodes) > MAX_NAMED_NODES:
-        text += f" and {len(nodes) - MAX_NAMED_NODES} more"
-    return text
+    return abridged(nodes, MAX_NAMED_NODES)
 
 
 def is_worth_keeping(record: Node) -> bool:
