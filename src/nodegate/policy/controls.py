@@ -88,18 +88,14 @@ def new_exposures(before: Policy, after: Policy) -> tuple[Exposure, ...]:
 
 def control_of(policy: Policy, name: str) -> str | None:
     """How the method controls a node, such as "manages the node's peers"; None if it is not known to."""
-    method = policy.method(name)
+    effect = None
     if policy.form != "rest":
         effect = _control_by_name(policy.kind, name)
     elif name in policy.methods:
         effect = ", and ".join(dict.fromkeys(_controls_by_path(policy, name)))
-    else:
-        effect = None
-    if effect:
-        return effect
-    if method.class_ == "admin":
+    if not effect and policy.method(name).class_ == "admin":
         return "is an admin method"
-    return None
+    return effect or None
 
 
 def reserved_methods(policy: Policy) -> tuple[str, ...]:

@@ -38,6 +38,13 @@ class Difference:
 
 Entry = tuple[Effect, str]
 
+_ROUTING_LABELS = {
+    "nodes": "nodes called in parallel",
+    "registrations": "validator registrations",
+    "quorum": "nodes that must agree",
+    "trusted_only": "trusted nodes only",
+    "prefer_trusted": "trusted nodes first",
+}
 _UNLABELLED_KEYS = (
     "encoded_slash",
     "epoch_length",
@@ -79,10 +86,7 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
 
 def is_open(policy: Policy, name: str) -> bool:
     """True if the policy allows the method `name`, regardless of arguments."""
-    method = policy.methods.get(name)
-    if method is None:
-        return policy.default == "allow" and not policy.unlisted.deny
-    return not method.deny
+    return (name in policy.methods or policy.default == "allow") and not policy.method(name).deny
 
 
 def format_rate(rate: Rate, unit: str = "") -> str:
@@ -147,17 +151,8 @@ def _open_method(before: Policy, after: Policy, old: Method, new: Method) -> Ite
         yield from _compare(label, render(old), render(new), *measures)
     if before.body.max_batch or after.body.max_batch:
         yield from _compare("allowed in a batch", _format_value(old.batchable), _format_value(new.batchable))
-    yield from _compare("nodes called in parallel", str(old.nodes), str(new.nodes))
-    yield from _compare(
-        "validator registrations", _format_value(old.registrations), _format_value(new.registrations)
-    )
-    yield from _compare("nodes that must agree", str(old.quorum), str(new.quorum))
-    yield from _compare(
-        "trusted nodes only", _format_value(old.trusted_only), _format_value(new.trusted_only)
-    )
-    yield from _compare(
-        "trusted nodes first", _format_value(old.prefer_trusted), _format_value(new.prefer_trusted)
-    )
+    for key, label in _ROUTING_LABELS.items():
+        yield from _compare(label, _format_value(getattr(old, key)), _format_value(getattr(new, key)))
     yield from _compare(
         "concurrency per node", _format_concurrency(before, old), _format_concurrency(after, new)
     )

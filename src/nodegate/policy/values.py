@@ -559,11 +559,9 @@ class Method(Section):
             return tuple(f"{self.fill.options}.{option}" for option in self.fill.fields)
         if self.partial is None:
             return None
-        return (
-            ()
-            if self.partial.cursor or self.partial.ids
-            else self.partial.options or tuple(self.partial.fields)
-        )
+        if self.partial.cursor or self.partial.ids:
+            return ()
+        return self.partial.options or tuple(self.partial.fields)
 
     @property
     def is_lookup(self) -> bool:
@@ -1077,9 +1075,4 @@ class Policy(Section):
     def lane_concurrency(self, method: Method) -> int | None:
         """The concurrency limit per node of the method's lane; None: the node's maxconn."""
         shared = self.classes.get(method.class_)
-        own = method.concurrency
-        if own is not None:
-            return own
-        if shared is None:
-            return None
-        return shared.concurrency
+        return method.concurrency or (shared.concurrency if shared else None)

@@ -199,7 +199,7 @@ def _client(decision: Decision) -> Client:
     key = None if decision.key == "-" else decision.key
     address = decision.client
     if address in {"", "-"}:
-        return Client(address=None, counted_as=None, trusted=False, key=key)
+        return Client(key=key)
     return Client(address=address, counted_as=limit_key_of(address), trusted=not decision.account, key=key)
 
 

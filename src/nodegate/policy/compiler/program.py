@@ -436,18 +436,7 @@ def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
 def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
     return {
         "say": _hex(describe_arg(f"{method}: {format_arg_path(path)}", rule)),
-        **rule.model_dump(
-            exclude={
-                "type",
-                "min_length",
-                "max_length",
-                "pattern",
-                "one_of",
-                "items",
-                "encoding",
-                "clamped_at",
-            }
-        ),
+        **rule.model_dump(exclude={*ItemRule.model_fields, "one_of", "items", "encoding", "clamped_at"}),
         **_clamp(rule),
         "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],
         "items": None if rule.items is None else _item(rule.items),
