@@ -9,6 +9,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from nodegate.base.files import kept, reserve
@@ -44,27 +45,21 @@ FAULT_LIFETIME = 7 * 86_400.0
 """Seconds for which a damaged file counts as a fault. One from long ago must not impair a gateway after an upgrade."""
 
 
+@dataclass(eq=False)
 class DiskWatch:
     """Regularly checks and repairs one state directory. Problems appear in `faults`, and harmless findings in `notes`.
     It also checks the `databases` given to the constructor for damage, because nothing else reads them regularly."""
 
-    def __init__(
-        self,
-        state: StateDir,
-        paths: Paths,
-        tokens: Callable[[], Iterable[TokenFile]],
-        databases: Sequence[SqliteKeys],
-    ) -> None:
-        self._databases = databases
-        self._state = state
-        self._paths = paths
-        self._tokens = tokens
-        self._upkeep_at = 0.0
-        self._fingerprints: list[Fingerprint | None] = []
-        self._set_aside: list[Path] = []
-        self.faults: tuple[str, ...] = ()
-        self.notes: tuple[str, ...] = ()
-        self._token_notes: list[str] = []
+    state: StateDir
+    paths: Paths
+    tokens: Callable[[], Iterable[TokenFile]]
+    databases: Sequence[SqliteKeys]
+    faults: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    _upkeep_at: float = 0.0
+    _fingerprints: list[Fingerprint | None] = field(default_factory=list)
+    _set_aside: list[Path] = field(default_factory=list)
+    _token_notes: list[str] = field(default_factory=list)
 
     async def run(self, sleep: Sleep) -> None:
         while True:
@@ -88,13 +83,13 @@ class DiskWatch:
             self._upkeep_at = now + UPKEEP_INTERVAL
             self._keep_up()
         with suppress(OSError):
-            if lacking := reserve.shortage(self._state.path):
+            if lacking := reserve.shortage(self.state.path):
                 faults.append(
-                    f"the disk of {self._state.path} is full: it is out of {lacking}. "
+                    f"the disk of {self.state.path} is full: it is out of {lacking}. "
                     "Revocations, drains and bans use a small reserve"
                 )
         if must_read:
-            self._state.repair_lock()
+            self.state.repair_lock()
             faults += self._token_faults()
         notes = list(self._token_notes)
         for path in self._set_aside:
@@ -102,44 +97,44 @@ class DiskWatch:
                 is_fault, text = report_damaged(path, age=time.time() - path.stat().st_ctime)
                 (faults if is_fault else notes).append(text)
         self.notes = tuple(notes)
-        return faults, self._databases if must_read else ()
+        return faults, self.databases if must_read else ()
 
     def _token_faults(self) -> list[str]:
         """Return the problems with the admin API's token files. An empty metrics token is only a note, not a fault:
         scrapes keep working, and no command needs that file."""
-        problems = {token.path: text for token in self._tokens() if (text := token.fault())}
-        metrics_token = self._state.metrics_token
+        problems = {token.path: text for token in self.tokens() if (text := token.fault())}
+        metrics_token = self.state.metrics_token
         is_harmless = metrics_token in problems and _is_empty_token(metrics_token)
         self._token_notes = [problems.pop(metrics_token)] if is_harmless else []
         return list(problems.values())
 
     def _have_files_changed(self) -> bool:
         """True if the metadata of the lock file, a token or a database may have changed since the previous call."""
-        paths = [token.path for token in self._tokens()] + [database.path for database in self._databases]
+        paths = [token.path for token in self.tokens()] + [database.path for database in self.databases]
         previous = self._fingerprints
         try:
-            self._fingerprints = [fingerprint(path) for path in (self._state.lock, *paths)]
+            self._fingerprints = [fingerprint(path) for path in (self.state.lock, *paths)]
         except OSError:
             return True
         return self._fingerprints != previous
 
     def _restore(self) -> Iterator[str]:
-        for path, error in kept.restore(self._state.path).items():
+        for path, error in kept.restore(self.state.path).items():
             if error is None:
                 log.warning("%s was damaged or changed by another program, and has been rewritten", path)
             else:
                 yield f"a damaged file cannot be rebuilt: {error}"
 
     def _keep_up(self) -> None:
-        folders = (self._state.path, self._paths.directory, self._paths.map_file(NODES).parent)
+        folders = (self.state.path, self.paths.directory, self.paths.map_file(NODES).parent)
         with suppress(OSError):  # a full disk is reported by another check
             self._set_aside = sorted(path for folder in folders for path in folder.glob(f"*{DAMAGED}*"))
             for folder in folders:
                 delete_drafts(folder, time.time())
-            reserve.refill(self._state.path, self._spare_sizes())
+            reserve.refill(self.state.path, self._spare_sizes())
 
     def _spare_sizes(self) -> dict[Purpose, dict[str, int]]:
-        paths = self._paths
+        paths = self.paths
         serving = (paths.config, paths.members, paths.map_file(GUARD), paths.map_file(NODES))
         return {
             Purpose.SERVING: _spares_for(serving),

@@ -77,13 +77,9 @@ class Quotas:
     def observed(self, observation: Observation) -> None:
         self.count_calls(observation.node_id, observation.calls)
 
-    def count_calls(self, node_id: str, calls: int) -> None:
+    def count_calls(self, node_id: str, calls: int = 1) -> None:
         """Count calls that the daemon has sent to a node directly."""
         self._probes[node_id] += calls
-
-    def count_call(self, node_id: str) -> None:
-        """Count a call of the daemon that is not part of a probe."""
-        self._probes[node_id] += 1
 
     async def update(self, index: NodeIndex, running: Running, now: Instant) -> ProviderState:
         """Update the quota usage from HAProxy's counters, and return how many calls each provider's node may still get.

@@ -375,12 +375,9 @@ async def _opened(settings: Settings, directory: StateDir, clock: Clock) -> Asyn
         made = make_registry(
             settings, Path(scratch) if _is_external(settings) else directory.path, clock, os.environ
         )
-        if isinstance(made, ConsulRegistry):
+        if isinstance(made, ConsulRegistry | KubernetesRegistry):
             registry = made
-            keys = ConsulKeys(made.client)
-        elif isinstance(made, KubernetesRegistry):
-            registry = made
-            keys = made.keys
+            keys = ConsulKeys(made.client) if isinstance(made, ConsulRegistry) else made.keys
         else:
             await made.close()
             registry = SqliteRegistry(directory.registry, clock)

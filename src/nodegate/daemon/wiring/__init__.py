@@ -47,6 +47,10 @@ def run(
     `announce` gets the lines to print for the operator. If the daemon hangs, `restart_command` is executed in its
     place. Raises NodegateError if the daemon cannot start, and then leaves nothing half-started."""
     directory = StateDir(state)
+
+    async def serve() -> None:
+        await Supervisor(settings, directory, source).serve(announce, restart_command)
+
     directory.prepare()
     if (directory.path / REPLICATED_FILE).exists():
         from nodegate.daemon.registry_move import require_moved
@@ -60,17 +64,7 @@ def run(
         config_path = "" if source is None else f"{source.path.absolute()}\n"
         with suppress(Unavailable):  # a full disk must not prevent a start
             keep(directory.config, config_path, reserve=Purpose.SERVING)
-        runner.run(_serve(settings, directory, announce, source, restart_command))
-
-
-async def _serve(
-    settings: Settings,
-    directory: StateDir,
-    announce: Announce,
-    source: ConfigSource | None,
-    restart_command: Sequence[str],
-) -> None:
-    await Supervisor(settings, directory, source).serve(announce, restart_command)
+        runner.run(serve())
 
 
 async def shut_down(state: Path) -> str:

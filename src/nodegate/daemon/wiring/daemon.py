@@ -131,23 +131,20 @@ class Daemon:
         self.reconciler = self._make_reconciler()
         self.publisher: Publisher | None = None
         self._external: ConsulRegistry | KubernetesRegistry | None = None
-        self._shared: RecoveringKeys | None = None
         if not isinstance(self.inner, RecoverableRegistry):
             self._connect_external(self.inner)
         self.cluster = self._make_cluster()
+        shared = self.cluster.shared if self.cluster else None
         self._revisions = SqliteKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.shared, self.cluster.me) if self.cluster else (self._revisions, "")
         self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock.system, me)
         self._suspensions_file = SqliteKeys(directory.path / suspensions.FILE, self.clock)
-        self.suspensions = suspensions.Suspensions(
-            self.context, self.cluster.shared if self.cluster else self._suspensions_file
-        )
+        self.suspensions = suspensions.Suspensions(self.context, shared or self._suspensions_file)
         self.context.suspensions = self.suspensions
         self.disk = DiskWatch(
             directory, self.driver.paths, self._tokens.values, (self._revisions, self._suspensions_file)
         )
         self.audits = Audits(self.context, self.suspensions.report)
-        shared = self.cluster.shared if self.cluster else None
         self.api_keys = ApiKeyService(self.context, self.driver.paths, shared, self.cluster)
         self.context.api_keys = self.api_keys
         self.parts: list[DaemonPart] = [part(self.context, self._ask, shared) for part in parts("daemon")]
@@ -215,7 +212,7 @@ class Daemon:
             send=self._send,
             emit=self.alerting.emit,
             wake=self.context.wake,
-            spent=self.quotas.count_call,
+            spent=self.quotas.count_calls,
             guard_of=Guards(self.driver.paths.map_file(GUARD)).for_pool,
             policy_of=self.policies.of_pool,
         )
@@ -278,7 +275,6 @@ class Daemon:
         from nodegate.nodes.registry.consul.registry import ConsulRegistry
 
         self._external = registry
-        self._shared = registry.shared
         self.context.roll_back = partial(roll_back, registry.shared, self.clock.system)
         if isinstance(registry, ConsulRegistry):
             self.publisher = Publisher(registry, self.settings, self.context.snapshot)
@@ -340,13 +336,9 @@ class Daemon:
         return result.outcome if isinstance(result.outcome, Answer) else None
 
     def _storage_faults(self) -> tuple[str, ...]:
-        faults = [
-            *self.disk.faults,
-            *self.driver.storage_faults(),
-            *self.quotas.faults,
-            *self.api_keys.faults,
-        ]
-        faults += (*self.chains.faults, *self.histories.faults)
+        faults = [*self.disk.faults, *self.driver.storage_faults()]
+        for owner in (self.quotas, self.api_keys, self.chains, self.histories):
+            faults += owner.faults
         faults += (fault for part in self.parts for fault in part.faults())
         faults += (*self.reconciler.consensus.faults, *self.reconciler.members.faults)
         if self.alerting.fault is not None:
@@ -512,9 +504,9 @@ class Daemon:
             jobs["sources"] = self.sourced.run
         if self.scaler.pools:
             jobs["scaling"] = self.scaler.run
-        if self._shared is not None:
-            jobs["recovery"] = self._shared.follow
-            jobs["data loss"] = partial(self._show_losses, self._shared)
+        if self._external is not None:
+            jobs["recovery"] = self._external.shared.follow
+            jobs["data loss"] = partial(self._show_losses, self._external.shared)
         if self.publisher is not None:
             jobs["services"] = self.publisher.run
         for part in self.parts:
