@@ -200,22 +200,19 @@ class Cluster:
     @property
     def faults(self) -> tuple[str, ...]:
         unreachable = self._exchange.errors.items() if self._exchange is not None else ()
-        return (
-            *filter(None, [self.first_sync.fault]),
+        faults = (
+            self.first_sync.fault,
             *self.membership.faults,
             *self.shared.faults,
             *self._certificate_faults(),
             *self.policies.shared_faults,
             *self.firewall.faults,
             *self.chains.conflicts,
-            *([self._lease.fault] if self._lease is not None and self._lease.fault else []),
-            *(
-                records.fault
-                for records in (self._usage, self.alerts, self._chains)
-                if records.fault is not None
-            ),
+            None if self._lease is None else self._lease.fault,
+            *(records.fault for records in (self._usage, self.alerts, self._chains)),
             *(f"probe results of gateway {name} cannot be read: {text}" for name, text in unreachable),
         )
+        return tuple(filter(None, faults))
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         jobs = {**self.membership.jobs(), **self._confirmations.jobs()}
@@ -390,11 +387,8 @@ class Cluster:
                 return Rule(version=context.api_keys.enforced_plan_version(name))
             case ["client", client]:
                 bans = (await self.firewall.refusals()).bans
-                return Rule(
-                    until=next(
-                        (ban.until for ban in bans if ban.client == client), system_clock(context.clock).now()
-                    )
-                )
+                ends = (ban.until for ban in bans if ban.client == client)
+                return Rule(until=next(ends, system_clock(context.clock).now()))
             case ["policy", kind]:
                 try:
                     document = await self.policies.enforced_document(kind)
@@ -444,10 +438,8 @@ class Cluster:
         """Describe a gateway. `differs` has the kinds whose policy there differs from this gateway's."""
         name = member.id
         disagrees = None
-        if self.shared_probes is not None and name != self.me:
-            not_up = self.shared_probes.not_up.get(name)
-            if not_up is not None:
-                disagrees = self._assessments.differences(not_up)
+        if self.shared_probes is not None and name != self.me and name in self.shared_probes.not_up:
+            disagrees = self._assessments.differences(self.shared_probes.not_up[name])
         return GatewayRow(
             name=name,
             this=name == self.me,
@@ -459,7 +451,7 @@ class Cluster:
             admin=member.admin,
             peers=member.peers or None,
             version=member.version,
-            started_at=iso(member.started_at) if member.started_at is not None else None,
+            started_at=iso(member.started_at),
             policies=dict(member.policies),
             differs=differs,
             kind_files_differ=differing_digests(_kind_files(), member.kind_files),

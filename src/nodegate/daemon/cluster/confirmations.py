@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import quote, unquote
@@ -184,12 +184,9 @@ class Confirmations:
             await self.keys.put(_key_of(self.me), record.model_dump_json().encode())
             self._written = record
         if has_new_request:
-            await self._delete(self._others.keys() - self.members().keys())
-
-    async def _delete(self, forgotten: Collection[str]) -> None:
-        for name in forgotten:
-            with suppress(NotFound):
-                await self.keys.delete(_key_of(name))
+            for forgotten in self._others.keys() - self.members().keys():
+                with suppress(NotFound):
+                    await self.keys.delete(_key_of(forgotten))
 
 
 def _key_of(gateway: str) -> str:

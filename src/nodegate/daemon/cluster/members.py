@@ -255,21 +255,15 @@ def to_json(known: Mapping[str, Member]) -> str:
 
 def from_json(text: str) -> dict[str, Member]:
     """Parse the JSON file of remembered gateways into members, by name. Raises Malformed."""
+    members = []
     try:
-        entries = json.loads(text)["members"]
-        members = [
-            Member(
-                **(
-                    entry["member"]
-                    | {
-                        "since": Instant(float(entry["since"])),
-                        "has_portal": "portal" in entry and entry["portal"],
-                        "documents": entry.get("documents", ""),
-                    }
-                )
-            )
-            for entry in entries
-        ]
+        for entry in json.loads(text)["members"]:
+            fields = entry["member"] | {
+                "since": Instant(float(entry["since"])),
+                "has_portal": entry.get("portal", False),
+                "documents": entry.get("documents", ""),
+            }
+            members.append(Member(**fields))
         return {member.id: member for member in members}
     except (ValueError, KeyError, TypeError) as error:
         raise Malformed(f"the remembered gateways cannot be read: {error!r}") from error
