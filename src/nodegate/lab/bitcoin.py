@@ -114,10 +114,7 @@ class BitcoinNode(ChainNode):
 
     def first_block(self, now: Instant) -> int:
         """The oldest block that is not pruned. A pruned node keeps all headers."""
-        kept = self.fault_blocks(FaultName.PRUNED)
-        if not kept:
-            return 0
-        return max(0, self.height(now) - kept)
+        return self.oldest_kept(FaultName.PRUNED, now)
 
 
 def _digest(text: str) -> str:

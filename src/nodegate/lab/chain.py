@@ -127,12 +127,16 @@ class ChainNode(ABC):
             return _hash(f"fork/{usual}")
         return usual[::-1]  # an IRI hash consists of trytes, not hex, so make the fork's hash by reversing it
 
-    def first_state(self, now: Instant) -> int:
-        """The oldest block whose state the node has."""
-        kept = self.fault_blocks(FaultName.PRUNED_STATE)
+    def oldest_kept(self, fault: FaultName, now: Instant) -> int:
+        """The oldest block that the pruning `fault` leaves intact; 0 if the node lacks this fault."""
+        kept = self.fault_blocks(fault)
         if not kept:
             return 0
         return max(0, self.height(now) - kept)
+
+    def first_state(self, now: Instant) -> int:
+        """The oldest block whose state the node has."""
+        return self.oldest_kept(FaultName.PRUNED_STATE, now)
 
     def time_of(self, height: int, now: Instant) -> int:
         """A block's Unix timestamp. With the fault `lie`, it is the current time, so the false height looks real."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from nodegate.errors import BadDocument, Fault, NodegateError, Refused
+from nodegate.errors import BadDocument, NodegateError, Refused
 from nodegate.lab.faults import FaultName, parse_fault
 from nodegate.lab.lab import KINDS, Lab
 from nodegate.lab.loopback import LOOPBACK, LoopbackServer
@@ -81,8 +81,7 @@ async def _read_json(request: web.Request) -> Any:
     try:
         return json.loads(await request.read())
     except ValueError as error:
-        fault = Fault(file="request", line=None, key="", message="not a JSON document")
-        raise BadDocument([fault]) from error
+        raise BadDocument.at("request", "not a JSON document") from error
 
 
 async def _faults(request: web.Request) -> web.Response:

@@ -8,8 +8,8 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import count
-from typing import Final, Literal, Self, TypeVar, cast
+from itertools import count, cycle
+from typing import Final, Literal, Self, TypeVar, cast, get_args
 
 from nodegate.base.text.formats import abridged
 from nodegate.errors import Conflict, NotFound, Refused
@@ -41,16 +41,7 @@ __all__ = ["KINDS", "LOOPBACK", "Kind", "Lab", "LabOptions", "remote_limited"]
 _ADDRESSES_PER_SUBNET: Final = 250  # addresses used in each 127.x.y.0/24
 _MAX_ADDRESSES: Final = 200 * _ADDRESSES_PER_SUBNET * _ADDRESSES_PER_SUBNET
 Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin", "cometbft"]
-KINDS: Final[tuple[Kind, ...]] = (
-    "iri",
-    "evm",
-    "beacon",
-    "hornet",
-    "rebased",
-    "rebased-grpc",
-    "bitcoin",
-    "cometbft",
-)
+KINDS: Final[tuple[Kind, ...]] = get_args(Kind)
 _INTERVAL: Final = Seconds(2.0)
 _SPREAD: Final = Seconds(0.2)
 
@@ -114,10 +105,7 @@ class Lab:
     @property
     def tangle(self) -> Tangle | None:
         """The ledger shared by the IRI nodes; None until one is started."""
-        found = self._networks.get(Tangle)
-        if not isinstance(found, Tangle):
-            return None
-        return found
+        return cast(Tangle | None, self._networks.get(Tangle))
 
     @property
     def nodes(self) -> tuple[NodeServer, ...]:
@@ -149,13 +137,10 @@ class Lab:
         """
         started: list[NodeServer] = []
         try:
-            for index in range(count):
+            for index, habit in zip(range(count), cycle(habits or [""])):
                 port = base_port
                 if base_port and not addresses:
                     port = base_port + index
-                habit = ""
-                if habits:
-                    habit = habits[index % len(habits)]
                 started.append(await self.add(kind, port=port, addresses=addresses, habit=habit))
         except BaseException:
             for node in started:
@@ -187,15 +172,12 @@ class Lab:
         host = LOOPBACK
         if addresses:
             host = next(self._addresses)
+            port = self._common_port or port
         node = NodeServer(host=host, simulated=simulated, now=self.now, workers=self.options.workers)
         node.path = HABITS.get(habit, NONE).path
         factory = GrpcConnection if kind == "rebased-grpc" else Connection
         listener = Listener(lambda: factory(node), host=host)
-        if addresses:
-            listen_port = self._common_port or port
-        else:
-            listen_port = port
-        await listener.start(listen_port)
+        await listener.start(port)
         node.port = listener.port
         if addresses:
             self._common_port = node.port

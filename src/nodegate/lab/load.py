@@ -7,7 +7,6 @@ failures that this measures. Targets must be on the loopback: this is a lab tool
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import ssl
 import time
 from bisect import bisect_left
@@ -18,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Any, Final, Self
 
-from nodegate.base.net.addresses import url_port
+from nodegate.base.net.addresses import is_loopback, url_port, with_query
 from nodegate.base.pace import wait_at_most
 from nodegate.base.text.redaction import shown_url
 from nodegate.errors import Malformed, Refused, Unsafe
@@ -286,11 +285,10 @@ class Load:
             self._record_failure(_reason(error), f"{type(error).__name__}: {error}")
             return False
         self._counts.by_status[response.status] += 1
-        if not 200 <= response.status < 300:
-            self._record_failure(f"status {response.status}", response.body[:200].decode("utf-8", "replace"))
-            return False
-        if self.options.expect not in response.body:
-            self._record_failure("unexpected", response.body[:200].decode("utf-8", "replace"))
+        is_success = 200 <= response.status < 300
+        if not is_success or self.options.expect not in response.body:
+            reason = "unexpected" if is_success else f"status {response.status}"
+            self._record_failure(reason, response.body[:200].decode("utf-8", "replace"))
             return False
         self._counts.ok += 1
         self._counts.latencies[float(f"{time.monotonic() - due:.3g}")] += 1
@@ -340,17 +338,13 @@ def target_of(
         raise Refused(str(error)) from error
     if parts.scheme not in schemes or not parts.hostname:
         raise Refused(f"{shown_url(url)!r} is not a URL such as http://127.0.0.1:14267")
-    query = ""
-    if parts.query:
-        query = f"?{parts.query}"
+    context = None
     if parts.scheme == "https":
         context = tls or ssl.create_default_context()
-    else:
-        context = None
     return Target(
         host=loopback(parts.hostname),
         port=url_port(parts),
-        path=(parts.path or "/") + query,
+        path=with_query(parts.path or "/", parts.query),
         name=parts.netloc,
         tls=context,
     )
@@ -360,11 +354,8 @@ def loopback(host: str) -> str:
     """The loopback address for `host`. Raises Unsafe for any other host, whatever it would resolve to."""
     if host == "localhost" or host.endswith(".localhost"):
         return "127.0.0.1"
-    try:
-        if ipaddress.ip_address(host).is_loopback:
-            return host
-    except ValueError:
-        pass
+    if is_loopback(host):
+        return host
     raise Unsafe(f"{host} is not on this machine: load is for lab nodes and gateways on the loopback only")
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -105,18 +105,16 @@ def _payload(reader: Reader) -> TaggedData:
 def _validate(block: Block) -> Block:
     parents = block.parents
     tag = block.payload.tag if block.payload is not None else b""
-    rules: Mapping[str, Callable[[], bool]] = {
-        f"a parent's id does not have {_ID_BYTES} bytes": lambda: all(
-            len(each) == _ID_BYTES for each in parents
-        ),
-        "the parents are not sorted, or one is there twice": lambda: sorted(set(parents)) == list(parents),
-        f"more than {_MAX_PARENTS} parents": lambda: len(parents) <= _MAX_PARENTS,
-        f"the tag has more than {_MAX_TAG_BYTES} bytes": lambda: len(tag) <= _MAX_TAG_BYTES,
-        f"the block has more than {MAX_BLOCK_BYTES} bytes": lambda: len(block.encode()) <= MAX_BLOCK_BYTES,
-    }
-    for problem, holds in rules.items():
-        if not holds():
-            raise Malformed(problem)
+    if any(len(each) != _ID_BYTES for each in parents):
+        raise Malformed(f"a parent's id does not have {_ID_BYTES} bytes")
+    if sorted(set(parents)) != list(parents):
+        raise Malformed("the parents are not sorted, or one is there twice")
+    if len(parents) > _MAX_PARENTS:
+        raise Malformed(f"more than {_MAX_PARENTS} parents")
+    if len(tag) > _MAX_TAG_BYTES:
+        raise Malformed(f"the tag has more than {_MAX_TAG_BYTES} bytes")
+    if len(block.encode()) > MAX_BLOCK_BYTES:
+        raise Malformed(f"the block has more than {MAX_BLOCK_BYTES} bytes")
     return block
 
 

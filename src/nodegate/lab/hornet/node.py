@@ -109,11 +109,7 @@ class StardustNode(ChainNode):
         return (INDEXER, *self.programs)
 
     def pruning_index(self, now: Instant) -> int:
-        kept = self.fault_blocks(FaultName.PRUNED)
-        oldest_kept = 0
-        if kept:
-            oldest_kept = self.height(now) - kept
-        return max(self.chain.first - 1, self.pruned, oldest_kept)
+        return max(self.chain.first - 1, self.pruned, self.oldest_kept(FaultName.PRUNED, now))
 
     def synced(self, now: Instant) -> bool:
         """True if the node serves tips and accepts blocks."""
