@@ -20,11 +20,11 @@ _FIXED32 = 5
 
 
 def field(number: int, value: bytes) -> bytes:
-    return _varint(number << 3 | _BYTES) + _varint(len(value)) + value
+    return varint(number << 3 | _BYTES) + varint(len(value)) + value
 
 
 def number(number: int, value: int) -> bytes:
-    return _varint(number << 3 | _VARINT) + _varint(value)
+    return varint(number << 3 | _VARINT) + varint(value)
 
 
 def fields(message: bytes) -> Mapping[int, int | bytes]:
@@ -95,7 +95,7 @@ def _read(message: bytes) -> Iterator[tuple[int, int | bytes, int]]:
         offset += length
 
 
-def _varint(number: int) -> bytes:
+def varint(number: int) -> bytes:
     """Encode a varint: seven bits per byte, least significant first."""
     encoded = bytearray()
     while number >= 0x80:

@@ -71,9 +71,9 @@ def rpc_error_response(call_id: Any, code: int, message: str) -> dict[str, Any]:
     return rpc_response(call_id, error={"code": code, "message": message})
 
 
-def rpc_rejection(code: int, message: str) -> Rejected:
+def rpc_rejection(code: int, message: str, **more: Any) -> Rejected:
     """A JSON-RPC error to raise from a method."""
-    return Rejected(Reply(document={"code": code, "message": message}))
+    return Rejected(Reply(document={"code": code, "message": message, **more}))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

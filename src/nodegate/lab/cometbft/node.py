@@ -17,7 +17,7 @@ from nodegate.lab.chain import RETAINED_BLOCKS, Chain, ChainNode
 from nodegate.lab.cometbft.urls import CALL_ID, Encoding, method_of, params_in
 from nodegate.lab.faults import FaultName
 from nodegate.lab.http1 import Request
-from nodegate.lab.outcomes import Rejected, Reply, Upgraded, rpc_error_response, rpc_response
+from nodegate.lab.outcomes import Rejected, Reply, Upgraded, rpc_error_response, rpc_rejection, rpc_response
 from nodegate.model import Instant, Seconds
 
 CHAIN_ID: Final = "lab-1"
@@ -114,10 +114,9 @@ class CometNode(ChainNode):
 
     def _url_call(self, request: Request, now: Instant) -> Reply:
         """Handle a call of the form `/METHOD?arguments`. With any HTTP method, a form body extends the query."""
-        if "?" in request.target:
-            target = request.target
-        else:
-            target = f"{request.target}?"
+        target = request.target
+        if "?" not in target:
+            target += "?"
         if request.headers.get("content-type") == "application/x-www-form-urlencoded":
             target += "&" + request.body.decode(errors="replace")
         try:
@@ -162,11 +161,11 @@ def transaction_hash(transaction: bytes) -> str:
 
 def internal_error(cause: str) -> Rejected:
     """Build CometBFT's internal error, which it returns for any failing method, even if the client is at fault."""
-    return Rejected(Reply(document={"code": -32603, "message": "Internal error", "data": cause}))
+    return rpc_rejection(-32603, "Internal error", data=cause)
 
 
 def _invalid(cause: str) -> Rejected:
-    return Rejected(Reply(document={"code": -32602, "message": "Invalid params", "data": cause}))
+    return rpc_rejection(-32602, "Invalid params", data=cause)
 
 
 def _decode(params: object, encodings: Mapping[str, Encoding]) -> Arguments:

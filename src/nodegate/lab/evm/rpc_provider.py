@@ -24,6 +24,7 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.lab.loopback import LOOPBACK, LoopbackServer
+from nodegate.lab.outcomes import rpc_response
 
 _DAY: Final = 86_400
 _PAGE: Final = "<!DOCTYPE html><html><title>Maintenance</title><h1>We will be back soon.</h1></html>"
@@ -76,7 +77,7 @@ class Refusal:
         error: Call = {"code": self.code, "message": self.message}
         if self.retry_after is not None:
             error["data"] = {"rate": {"backoff_seconds": self.retry_after}}
-        return {"jsonrpc": "2.0", "id": call_id, "error": error}
+        return rpc_response(call_id, error=error)
 
 
 def authenticate(terms: Terms, host: str | None, path: str, headers: Mapping[str, str]) -> Refusal | None:

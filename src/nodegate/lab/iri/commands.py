@@ -71,9 +71,10 @@ def _get_node_api_configuration(node: IriNode, params: Params, now: Instant) -> 
 
 def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
     scheme, _, address = uri.partition("://")
-    seen = 0
+    seen = sent = 0
     if _resolves(uri):
         seen = node.neighbor_height(uri, now)
+        sent = node.tangle.height(now) - node.joined.get(uri, 0)
     share = 2 + crc32(uri.encode()) % 7  # vary the traffic between neighbours
     return {
         "address": address if _resolves(uri) else "",
@@ -83,9 +84,7 @@ def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
         "numberOfNewTransactions": seen * share,
         "numberOfInvalidTransactions": 0,
         "numberOfStaleTransactions": seen // 100,
-        "numberOfSentTransactions": (node.tangle.height(now) - node.joined.get(uri, 0)) * 6
-        if _resolves(uri)
-        else 0,
+        "numberOfSentTransactions": sent * 6,
         "numberOfDroppedSentPackets": 0,
         "connectionType": scheme,
         "connected": _resolves(uri),
@@ -273,10 +272,8 @@ def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:
 def _select_tips(node: IriNode, reference: str | None, now: Instant) -> Reply:
     """Select two transactions to approve, oldest tips first so that none is orphaned."""
     tangle = node.tangle
-    solid = node.tangle.hash_of(node.height(now))
-    if tangle.get(solid) is not None:
-        trunk = solid
-    else:
+    trunk = tangle.hash_of(node.height(now))
+    if tangle.get(trunk) is None:
         trunk = tangle.hash_of(tangle.height(now))
     tips = (tip for tip in tangle.tips if tip != trunk and tangle.is_solid(tip))
     branch = next((tip for tip in tips if tangle.is_consistent([tip, trunk])), trunk)

@@ -180,11 +180,9 @@ class IriNode(ChainNode):
             return counter_name, error(f"Command [{command}] is unknown")
         try:
             work = self._commands[command](self, params)
-            if command in SERIALISED:
-                return counter_name, replace(work, serialised=True)
-            return counter_name, work
         except Rejected as rejected:
             return counter_name, rejected.reply
+        return counter_name, replace(work, serialised=command in SERIALISED)
 
     def _supports(self, command: str) -> bool:
         others = (release for release in RELEASES.values() if release is not self.profile.release)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
 from nodegate.base.text.base58 import base58
-from nodegate.lab.outcomes import Rejected, Reply, rpc_rejection
+from nodegate.lab.outcomes import Rejected, rpc_rejection
 from nodegate.lab.rebased.ledger import Executed, Ledger, Sent
 from nodegate.lab.rebased.transaction import Document, from_base58
 
@@ -89,7 +90,7 @@ class Method(NamedTuple):
 
 
 def invalid(reason: str) -> Rejected:
-    return Rejected(Reply(document={"code": INVALID_PARAMS, "message": "Invalid params", "data": reason}))
+    return rpc_rejection(INVALID_PARAMS, "Invalid params", data=reason)
 
 
 def optional(params: Params, index: int, kind: type[Value]) -> Value | None:
@@ -138,13 +139,8 @@ def as_address(text: object) -> str:
 
 
 def as_digest(text: object) -> str:
-    try:
-        if (
-            isinstance(text, str)
-            and len(text) <= len(base58(b"\xff" * 32))
-            and base58(from_base58(text)) == text
-        ):
-            return text
-    except (ValueError, OverflowError):
-        pass
+    if isinstance(text, str) and len(text) <= len(base58(b"\xff" * 32)):
+        with suppress(ValueError, OverflowError):
+            if base58(from_base58(text)) == text:
+                return text
     raise invalid("byte deserialization failed, cause by: Invalid value was given to the function")

@@ -91,11 +91,8 @@ def _get_checkpoints(state: State, params: Params) -> Document:
         numbers = range(start, state.height + 1)[: limit + 1]
     kept = list(filter(state.has, numbers))
     has_next = len(kept) > limit
-    return {
-        "data": [summary(state, number) for number in kept[:limit]],
-        "nextCursor": str(kept[limit - 1]) if has_next else None,
-        "hasNextPage": has_next,
-    }
+    data = [summary(state, number) for number in kept[:limit]]
+    return documents.page(data, str(kept[limit - 1]) if has_next else None, has_next=has_next)
 
 
 def _total_transactions(state: State, _: Params) -> str:

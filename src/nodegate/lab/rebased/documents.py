@@ -25,6 +25,10 @@ NOBODY: Final = f"0x{0:064x}"
 _REBATE: Final = "980400"
 
 
+def page(data: list[Any], cursor: object, *, has_next: bool) -> Document:
+    return {"data": data, "nextCursor": cursor, "hasNextPage": has_next}
+
+
 def type_of(coin: Coin) -> str:
     return STAKE if coin.validator else OBJECT
 
@@ -59,10 +63,7 @@ def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
         "showDisplay": {"display": {"data": None, "error": None}},
     }
     document = {"objectId": coin.id, "version": str(coin.version), "digest": coin.ref.digest}
-    for option, fields in shown.items():
-        if options.get(option) is True:
-            document |= fields
-    return {"data": document}
+    return {"data": document | _requested(shown, options)}
 
 
 def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: int) -> Document:
@@ -110,11 +111,13 @@ def system_transaction_document(
         "showObjectChanges": {"objectChanges": [change | clock | {"version": str(checkpoint + 1)}]},
         "showBalanceChanges": {"balanceChanges": []},
     }
-    document: Document = {"digest": digest}
-    for option, fields in shown.items():
-        if options.get(option) is True:
-            document |= fields
-    return document
+    return {"digest": digest} | _requested(shown, options)
+
+
+def _requested(shown: Mapping[str, Document], options: Mapping[str, Any]) -> Document:
+    """The fields that a request's `options` turn on. `shown` has each option's fields."""
+    chosen = (fields for option, fields in shown.items() if options.get(option) is True)
+    return {name: value for fields in chosen for name, value in fields.items()}
 
 
 def clock_reference(version: int) -> Document:

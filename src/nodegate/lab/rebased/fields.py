@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections.abc import Mapping
 from typing import Final
 
+from nodegate.lab.rebased import documents
 from nodegate.lab.rebased.calls import (
     Method,
     Params,
@@ -70,11 +71,7 @@ def _get_fields(state: State, params: Params) -> Document:
         rest = later[bisect_right(later, after, key=_id) :]
         epochs = [each for each in (0, *rest[: limit + 1]) if _id(each) > after]
     data = [_entry(each) for each in epochs[:limit]]
-    return {
-        "data": data,
-        "nextCursor": data[-1]["objectId"] if data else cursor,
-        "hasNextPage": len(epochs) > limit,
-    }
+    return documents.page(data, data[-1]["objectId"] if data else cursor, has_next=len(epochs) > limit)
 
 
 def _get_field(state: State, params: Params) -> Document:

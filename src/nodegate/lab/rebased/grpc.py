@@ -65,12 +65,10 @@ class RebasedGrpcNode(RebasedNode):
 
     def begin(self, path: str, message: bytes, now: Instant) -> tuple[str, Call]:
         """Start the gRPC method at `path`. Returns its name (`unknown` if unsupported) and its reply generator."""
-        method = METHODS.get(path.removeprefix(PACKAGE), _unimplemented)
-        if method is _unimplemented:
-            name = "unknown"
-        else:
-            name = path.rpartition("/")[2]
-        return name, method(self, message, now)
+        method = METHODS.get(path.removeprefix(PACKAGE))
+        if method is None:
+            return "unknown", _unimplemented()
+        return path.rpartition("/")[2], method(self, message, now)
 
     def metadata(self, now: Instant) -> Mapping[str, str]:
         state = self.state(now)
@@ -85,7 +83,7 @@ class RebasedGrpcNode(RebasedNode):
         }
 
 
-def _unimplemented(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
+def _unimplemented() -> Call:
     yield from ()
     return Status(UNIMPLEMENTED)
 

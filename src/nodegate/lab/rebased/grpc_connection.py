@@ -12,7 +12,7 @@ import h2.events
 import h2.exceptions
 
 from nodegate.errors import Malformed
-from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES
+from nodegate.kinds.protobuf import GRPC_PREFIX_BYTES, framed
 from nodegate.lab.faults import Fault, FaultName
 from nodegate.lab.rebased.grpc import INVALID_ARGUMENT, RebasedGrpcNode, Status
 from nodegate.lab.server import GARBAGE, BaseConnection, NodeServer
@@ -124,7 +124,7 @@ class GrpcConnection(BaseConnection):
         try:
             while True:
                 for each in messages:
-                    await self._send(stream, b"\0" + len(each).to_bytes(GRPC_PREFIX_BYTES - 1) + each)
+                    await self._send(stream, framed(each))
                 if not messages:
                     self._flush()
                     await asyncio.sleep(_POLL_INTERVAL)
@@ -134,14 +134,11 @@ class GrpcConnection(BaseConnection):
             self._end(stream, end.value)
 
     async def _send_faulty(self, stream: int, fault: Fault | None) -> None:
-        broken = fault is not None and fault.name is FaultName.ERROR
-        status = "200"
-        if fault is not None and broken:
-            status = str(fault.status)
-        self._http2.send_headers(stream, [(":status", status), _CONTENT_TYPE], end_stream=broken)
-        if broken:
+        if fault is not None and fault.name is FaultName.ERROR:
+            self._http2.send_headers(stream, [(":status", str(fault.status)), _CONTENT_TYPE], end_stream=True)
             self._flush()
             return
+        self._http2.send_headers(stream, [(":status", "200"), _CONTENT_TYPE])
         await self._send(stream, GARBAGE)
         self._flush()
         self.reset()

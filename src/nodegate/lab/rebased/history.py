@@ -105,12 +105,11 @@ def _transaction(state: State, digest: str, options: Mapping[str, Any]) -> Docum
         if options.get(name) is True
     }
     shown = {name: value for name, value in options.items() if name not in lost}
+    epoch = state.ledger.epoch_of(checkpoint)
     if executed := state.ledger.executed.get(digest):
-        document = documents.transaction_document(executed, shown, state.ledger.epoch_of(checkpoint))
+        document = documents.transaction_document(executed, shown, epoch)
     else:
-        document = documents.system_transaction_document(
-            digest, checkpoint, shown, state.ledger.epoch_of(checkpoint)
-        )
+        document = documents.system_transaction_document(digest, checkpoint, shown, epoch)
     if state.has(checkpoint):
         document |= {"timestampMs": state.timestamp(checkpoint), "checkpoint": str(checkpoint)}
     if lost:
@@ -223,7 +222,7 @@ def _query_transactions(state: State, params: Params) -> Document:
     data = [
         _transaction(state, each, options) if True in options.values() else {"digest": each} for each in shown
     ]
-    return {"data": data, "nextCursor": shown[-1] if shown else cursor, "hasNextPage": len(digests) > limit}
+    return documents.page(data, shown[-1] if shown else cursor, has_next=len(digests) > limit)
 
 
 def _event_filter(name: str, value: Any) -> Callable[[Executed], bool]:
@@ -273,7 +272,7 @@ def _query_events(state: State, params: Params) -> Document:
         event | ({"timestampMs": state.timestamp(entry.checkpoint)} if state.has(entry.checkpoint) else {})
         for entry, _, event in (found[::-1] if is_descending else found)[:limit]
     ]
-    return {"data": data, "nextCursor": data[-1]["id"] if data else cursor, "hasNextPage": len(found) > limit}
+    return documents.page(data, data[-1]["id"] if data else cursor, has_next=len(found) > limit)
 
 
 METHODS: Final[Mapping[str, Method]] = {

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from nodegate.lab.outcomes import Rejected, Reply, rpc_rejection
-from nodegate.lab.rebased import checkpoints, history
+from nodegate.lab.outcomes import Rejected, rpc_rejection
+from nodegate.lab.rebased import checkpoints, documents, history
 from nodegate.lab.rebased.calls import (
     INTERNAL_ERROR,
     Method,
@@ -42,12 +42,7 @@ def _error(text: str) -> Rejected:
 
 
 def _pruned(state: State, text: str) -> Rejected:
-    error = {
-        "code": INTERNAL_ERROR,
-        "message": f"Missing data due to pruning: `{text}`",
-        "data": _oldest(state),
-    }
-    return Rejected(Reply(document=error))
+    return rpc_rejection(INTERNAL_ERROR, f"Missing data due to pruning: `{text}`", data=_oldest(state))
 
 
 def _not_found(state: State, what: str, if_pruned: str = "") -> Rejected:
@@ -112,7 +107,7 @@ def _get_checkpoints(state: State, params: Params) -> Document:
 
 def _page(items: list[Document], limit: int, key: str) -> Document:
     shown = items[:limit]
-    return {"data": shown, "nextCursor": shown[-1][key] if shown else None, "hasNextPage": len(items) > limit}
+    return documents.page(shown, shown[-1][key] if shown else None, has_next=len(items) > limit)
 
 
 def _get_transaction(state: State, params: Params) -> Any:

@@ -257,12 +257,11 @@ def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
     A transaction without a gas payment is a dry run, which uses a mock gas coin. Raises Refused if the payment lists a
     coin twice."""
     before = dict(coins)
-    if not transaction.payment:
-        before[_MOCK_GAS_COIN.id] = replace(_MOCK_GAS_COIN, owner=transaction.sender)
     if transaction.payment:
         gas_coin = transaction.payment[0].id
     else:
         gas_coin = _MOCK_GAS_COIN.id
+        before[gas_coin] = replace(_MOCK_GAS_COIN, owner=transaction.sender)
     work = _Execution(transaction, before, gas_coin)
     error = None
     computation = _COMPUTATION_UNITS * transaction.price
@@ -402,12 +401,9 @@ class _Execution:
 
     def _pure(self, argument: Any, size: int) -> bytes:
         """Resolve an argument to a pure input. Raises Refused if it has the wrong size."""
-        position = None
-        if isinstance(argument, dict):
-            position = argument.get("Input")
         found = None
-        if position is not None:
-            found = next(iter(self._transaction.inputs[position:]), None)
+        if isinstance(argument, dict) and "Input" in argument:
+            found = next(iter(self._transaction.inputs[argument["Input"] :]), None)
         if not isinstance(found, bytes) or len(found) != size:
             raise Refused("CommandArgumentError { arg_idx: 1, kind: InvalidBCSBytes }")
         return found

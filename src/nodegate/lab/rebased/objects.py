@@ -102,11 +102,7 @@ def _page(state: State, coins: list[Coin], params: Params, show: Callable[[Coin]
     rest = sorted((key, coin) for coin in coins if (key := _position(state, coin)) > after)
     if shown := rest[: page_size(params, 1)]:
         cursor = shown[-1][1].id if state.pages_by_id else base64.b64encode(shown[-1][0]).decode()
-    return {
-        "data": [show(coin) for _, coin in shown],
-        "nextCursor": cursor,
-        "hasNextPage": len(shown) < len(rest),
-    }
+    return documents.page([show(coin) for _, coin in shown], cursor, has_next=len(shown) < len(rest))
 
 
 def _get_coins(state: State, params: Params) -> Document:
@@ -159,7 +155,7 @@ def _get_smart_accounts(state: State, params: Params) -> Document:
     """iotax_getSmartAccounts. A lab has no such accounts, so every key's page is empty."""
     as_digest(required(params, 0, str))
     state.indexed_since()
-    return {"data": [], "nextCursor": None, "hasNextPage": False}
+    return documents.page([], None, has_next=False)
 
 
 def _object(state: State, name: Any, options: Mapping[str, Any]) -> Document:

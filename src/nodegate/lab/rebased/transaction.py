@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from nodegate.base.text.base58 import ALPHABET, base58
 from nodegate.errors import Malformed
+from nodegate.kinds.protobuf import varint
 
 MAX_TRANSACTION_BYTES: Final = 131_072
 SYSTEM_PACKAGE: Final = f"0x{3:064x}"
@@ -36,12 +37,7 @@ def from_base58(digest: str) -> bytes:
 
 
 def length_prefixed(raw: bytes) -> bytes:
-    length = len(raw)
-    head = b""
-    while length >= 0x80:
-        head += bytes((length & 0x7F | 0x80,))
-        length >>= 7
-    return head + bytes((length,)) + raw
+    return varint(len(raw)) + raw
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
