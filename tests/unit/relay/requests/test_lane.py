@@ -72,7 +72,7 @@ class Haproxy:
                 yield lanes, Sender(gateway, request, reservation, bill=self.bill)
             finally:
                 gateway.close()
-                lanes.close()
+                await lanes.close()
                 await runner.cleanup()
 
 
