@@ -56,7 +56,7 @@ class GatewaySpec:
         return ""
 
     def traffic_of(self, pool: str) -> Traffic:
-        return self.traffic.get(pool, Traffic())
+        return self.traffic.get(pool) or Traffic()
 
     def pool(self, name: str) -> PoolSettings:
         """Return a pool's settings, with the load balancing algorithm that HAProxy really uses.

@@ -26,7 +26,7 @@ class Pending:
 
 
 def prepare(path: Path, edit: Callable[[str], str]) -> Pending:
-    """Compute a change without writing it; `~` is expanded. Raises what `systemfile.read` and `edit` raise, and
+    """Compute a change without writing it; `~` is expanded. Raises what `files.read` and `edit` raise, and
     Refused if this user cannot replace the file, so that the caller knows before changing anything else."""
     path = Path(os.path.expanduser(path))
     before = files.read(path)
