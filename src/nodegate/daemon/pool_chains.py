@@ -13,8 +13,8 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from nodegate.base.files.kept import keep
-from nodegate.base.files.private import read_private, set_aside
+from nodegate.base.files import kept
+from nodegate.base.files.private import set_aside
 from nodegate.errors import Unavailable
 from nodegate.health.facts import ReconcileFacts
 
@@ -76,8 +76,8 @@ class ChainMemory:
         """Read the pools' saved chains from disk; blocks. An unreadable file is renamed, and the pools then take their
         chains from their nodes again."""
         try:
-            if (text := read_private(self._file)) is not None:
-                self._saved = _Document.model_validate_json(text).pools
+            if document := kept.load(self._file, _Document.model_validate_json):
+                self._saved = document.pools
                 self._records = dict(self._saved)
         except (Unavailable, ValidationError) as error:
             why = f"{self._file} is damaged, or of a later version"
@@ -142,7 +142,7 @@ class ChainMemory:
         if records == self._saved or (document := self.document()) is None:
             return
         try:
-            await asyncio.to_thread(keep, self._file, document)
+            await asyncio.to_thread(kept.keep, self._file, document)
         except Unavailable as error:
             self.faults = (str(error),)
         else:

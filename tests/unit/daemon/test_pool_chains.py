@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.base.files import kept
+from nodegate.base.files.private import write_private
 from nodegate.daemon import pool_chains
 from nodegate.daemon.pool_chains import ChainMemory
 from nodegate.health.evaluation import evaluate_health
@@ -52,6 +54,15 @@ class Run:
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
     return tmp_path / "chains.json"
+
+
+async def test_a_file_that_has_only_been_read_is_repaired(file: Path) -> None:
+    await Run(file).serves("x")
+    kept.release(file)  # as after a restart
+    Run(file)
+    write_private(file, "damaged")
+    assert kept.restore(file.parent) == {file: None}
+    assert await Run(file).serves("yyyx") == "x"
 
 
 async def test_no_majority_changes_the_chain_after_a_restart_or_a_time_without_nodes(file: Path) -> None:

@@ -6,12 +6,16 @@ from __future__ import annotations
 
 import threading
 import zlib
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from nodegate.base.files.private import Fingerprint, fingerprint, write_private
+from nodegate.base.files.private import Fingerprint, fingerprint, read_private, write_private
 from nodegate.base.files.reserve import Purpose
 from nodegate.errors import Unavailable
+
+T = TypeVar("T")
 
 
 class _Kept(NamedTuple):
@@ -38,6 +42,17 @@ def keep(path: Path, text: str | bytes, *, reserve: Purpose | None = None) -> bo
         if is_written or known is None or known.fingerprint != fingerprint(path):
             _files[path] = _Kept(zlib.compress(content, 1), fingerprint(path), reserve)
     return is_written
+
+
+def load(path: Path, parse: Callable[[str], T]) -> T | None:
+    """Read a private file, and remember its content if `parse` accepts it. Returns None if there is no such file.
+    Raises Unavailable, and what `parse` raises."""
+    if (text := read_private(path)) is None:
+        return None
+    parsed = parse(text)
+    with suppress(Unavailable):  # a full disk must not make a valid file look damaged
+        keep(path, text)
+    return parsed
 
 
 def release(path: Path) -> None:

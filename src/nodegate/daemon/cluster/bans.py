@@ -16,8 +16,8 @@ from urllib.parse import quote, unquote
 
 from pydantic import TypeAdapter
 
-from nodegate.base.files.kept import keep
-from nodegate.base.files.private import read_private, set_aside
+from nodegate.base.files import kept
+from nodegate.base.files.private import set_aside
 from nodegate.base.files.reserve import Purpose
 from nodegate.components import Firewall
 from nodegate.daemon.cluster.records import BANS, BanRecord, read_record, record_json
@@ -90,9 +90,8 @@ class SharedBans:
         if self.file is None:
             return
         try:
-            if (text := read_private(self.file)) is not None:
-                self._pending = _PENDING.validate_json(text)
-                self._saved = dict(self._pending)
+            self._pending = kept.load(self.file, _PENDING.validate_json) or {}
+            self._saved = dict(self._pending)
         except (Unavailable, ValueError) as error:
             log.error("%s cannot be read, its bans are lost: %s", self.file, error)
             with suppress(OSError):
@@ -218,7 +217,7 @@ class SharedBans:
             try:
                 async with self._lock:
                     await asyncio.to_thread(
-                        keep, self.file, _PENDING.dump_json(self._saved), reserve=Purpose.CHANGES
+                        kept.keep, self.file, _PENDING.dump_json(self._saved), reserve=Purpose.CHANGES
                     )
             except Unavailable as error:
                 log.error("%s", error)

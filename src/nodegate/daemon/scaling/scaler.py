@@ -11,11 +11,11 @@ import string
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from nodegate.base.files.kept import keep
-from nodegate.base.files.private import read_private
+from nodegate.base.files import kept
 from nodegate.base.net.addresses import without_final_slash
 from nodegate.base.text.formats import iso
 from nodegate.base.text.redaction import subprocess_environ
@@ -61,8 +61,8 @@ class LedgerFile:
         """Read the file once. Raises Unavailable if it is unreadable, and BadDocument if it is damaged: it is the only
         record of the started nodes, which cost money."""
         if self._ledgers is None:
-            text = await asyncio.to_thread(read_private, self._file)
-            self._ledgers = {} if text is None else read_ledgers(text, file=str(self._file))
+            parse = partial(read_ledgers, file=str(self._file))
+            self._ledgers = await asyncio.to_thread(kept.load, self._file, parse) or {}
 
     def ledger(self, pool: str) -> Ledger:
         """The pool's ledger; an empty one before anything was done."""
@@ -73,7 +73,7 @@ class LedgerFile:
         if ledger == self.ledger(pool):
             return
         ledgers = {**(self._ledgers or {}), pool: ledger}
-        await asyncio.to_thread(keep, self._file, write_ledgers(ledgers))
+        await asyncio.to_thread(kept.keep, self._file, write_ledgers(ledgers))
         self._ledgers = ledgers
 
     async def save_own(self, pool: str, own: ManagedNode) -> None:

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from pydantic import TypeAdapter
 
-from nodegate.base.files.kept import keep
-from nodegate.base.files.private import read_private, set_aside
+from nodegate.base.files import kept
+from nodegate.base.files.private import set_aside
 from nodegate.base.files.reserve import Purpose
 from nodegate.base.process.offload import offload
 from nodegate.errors import Malformed, Refused, Unavailable
@@ -54,14 +54,8 @@ class BanFile:
         if self._bans is not None:
             return
         try:
-            text = await asyncio.to_thread(read_private, self._file)
-            bans: tuple[Ban, ...] = ()
-            if text is not None:
-                bans = _BANS.validate_json(text)["bans"]
-                # The ban file is registered with its valid content, so that the daemon restores it if it is damaged
-                # later. A disk error in this step is ignored, or the handler below would discard the valid file.
-                with suppress(Unavailable):
-                    await asyncio.to_thread(keep, self._file, text)
+            document = await asyncio.to_thread(kept.load, self._file, _BANS.validate_json)
+            bans = () if document is None else document["bans"]
         except (Unavailable, ValueError, KeyError) as error:
             log.error("%s cannot be parsed, its bans are lost: %s", self._file, error)
             with suppress(OSError):
@@ -115,7 +109,9 @@ class BanFile:
         self._bans = {ban.client: ban for ban in bans}
         try:
             await asyncio.to_thread(
-                lambda: keep(self._file, _BANS.dump_json({"bans": bans}, indent=1) + b"\n", reserve=reserve)
+                lambda: kept.keep(
+                    self._file, _BANS.dump_json({"bans": bans}, indent=1) + b"\n", reserve=reserve
+                )
             )
         except Unavailable as error:
             self._stale = True

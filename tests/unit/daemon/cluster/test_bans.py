@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nodegate.base.files import kept
 from nodegate.daemon.cluster.bans import UNBAN_TTL, SharedBans
 from nodegate.daemon.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.errors import NotFound
@@ -116,7 +117,10 @@ async def test_an_unwritten_ban_survives_a_restart_and_yields_to_a_later_unban(
     assert cut_off.warning
     if is_overtaken:
         await keys.put(BANS + CLIENT, record(0, clock.now() + 1))
+    kept.release(file)
     restarted = shared(firewall, keys, clock, file)
+    file.unlink()
+    assert kept.restore(tmp_path) == {file: None}, "the file is repaired, although it has only been read"
     async with running(restarted.follow()):
         await until(lambda: not restarted.warning and bool(firewall.counts.bans) != is_overtaken)
     entry = await keys.get(BANS + CLIENT)

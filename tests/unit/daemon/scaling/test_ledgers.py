@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from nodegate.base.files import kept
 from nodegate.daemon.scaling.scaler import LedgerFile
 from nodegate.errors import BadDocument, Unavailable
 from nodegate.model import Instant
@@ -27,6 +28,15 @@ async def test_a_node_is_remembered_by_the_next_daemon_until_it_is_forgotten(tmp
     await last.load()
     assert last.ledger("main").own == {}
     assert (tmp_path / "scaling.json").stat().st_mode & 0o777 == 0o600
+
+
+async def test_a_file_that_has_only_been_read_is_repaired(tmp_path: Path) -> None:
+    file = tmp_path / "scaling.json"
+    await LedgerFile(file).save_own("main", OWN)
+    kept.release(file)  # as after a restart
+    await LedgerFile(file).load()
+    file.write_text("damaged")
+    assert kept.restore(tmp_path) == {file: None}
 
 
 async def test_a_damaged_file_stops_scaling(tmp_path: Path) -> None:
