@@ -7,7 +7,6 @@ Curl hash instead would be too slow in Python."""
 
 from __future__ import annotations
 
-import asyncio
 import random
 import re
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,6 +26,7 @@ from nodegate.relay.requests.messages.bodies import BodyWriter
 from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sending.chosen_nodes import Lanes
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.tasks import wait_up_to
 
 TRANSACTION_TRYTES = 2673
 
@@ -99,9 +99,7 @@ async def completed(
     if len(transactions) != len(hashes) or _MISSING not in transactions:
         return None
     found = dict(zip(hashes, transactions, strict=True))
-    with suppress(TimeoutError):
-        async with asyncio.timeout(REFETCH_TIMEOUT):
-            await _fill(call, found, picks[:MAX_REFETCHES], fetch, trust)
+    await wait_up_to(REFETCH_TIMEOUT, _fill(call, found, picks[:MAX_REFETCHES], fetch, trust))
     merged = [found[name] for name in hashes]
     return merged if merged != transactions else None
 

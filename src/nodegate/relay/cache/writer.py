@@ -17,6 +17,7 @@ from pathlib import Path
 from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Backend, Counts, Origin
 from nodegate.relay.cache.compression import compress
+from nodegate.relay.tasks import wait_up_to
 
 log = logging.getLogger("nodegate.cache")
 
@@ -203,9 +204,7 @@ class Writer:
             # Free the values that were just written, which would otherwise stay in memory until the next batch of
             # writes.
             del group
-            with suppress(TimeoutError):
-                async with asyncio.timeout(WRITE_INTERVAL):
-                    await self._urgent.wait()
+            await wait_up_to(WRITE_INTERVAL, self._urgent.wait())
         self._writing = None
 
     def _write(self, group: _Group) -> None:

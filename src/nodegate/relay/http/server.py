@@ -23,6 +23,7 @@ from nodegate.relay.http.messages import (
     write_message,
 )
 from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.relay")
 
@@ -177,9 +178,7 @@ class HttpServer:
                     await asyncio.sleep(0.01)
         for connection in list(self.connections):
             connection.transport.abort()
-        for task in self.tasks:
-            task.cancel()
-        await asyncio.gather(*self.tasks, return_exceptions=True)
+        await cancel_all(self.tasks)
 
 
 class _Connection(asyncio.Protocol):

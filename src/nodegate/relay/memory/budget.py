@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Self
+
+from nodegate.relay.tasks import wait_up_to
 
 TOTAL_BYTES = 160 * 2**20
 
@@ -141,9 +142,7 @@ class MemoryBudget:
         waiter = _Waiter(reservation, size, asyncio.Event())
         self._waiters.append(waiter)
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(within):
-                    await waiter.granted.wait()
+            await wait_up_to(within, waiter.granted.wait())
         except asyncio.CancelledError:
             # The request may have been granted its memory just as it was cancelled. That memory is released here,
             # because the request's own cleanup may already have run.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
+from nodegate.relay.tasks import wait_up_to
 
 MAX_BODY_BYTES = 4_194_304
 """The size limit for a message on a client's WebSocket, and for the body of a subscription or filter call."""
@@ -83,7 +83,7 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
                 if fast_lag.seconds >= SLOW_LAG or duration >= SLOW_DURATION:
                     reservation.offer(give_way)
                 start = clock()
-                chunk = await _read_within(upload, CHECK_INTERVAL)
+                chunk = await wait_up_to(CHECK_INTERVAL, upload.readany()) or b""
                 elapsed = clock() - start
                 duration += elapsed
                 for each in (lag, fast_lag):
@@ -101,11 +101,3 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
         reservation.withdraw_offer()
         # An exception's traceback would keep this buffer in memory until the next garbage collection.
         body.clear()
-
-
-async def _read_within(upload: Upload, seconds: float) -> bytes:
-    """Read the next chunk of a request's body. Return empty bytes if none arrives within `seconds`."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            return await upload.readany()
-    return b""

@@ -22,7 +22,7 @@ from nodegate.errors import Malformed
 from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.memory.budget import Charge
-from nodegate.relay.tasks import BackgroundTasks
+from nodegate.relay.tasks import BackgroundTasks, wait_up_to
 
 FILTER_TTL = 300.0
 """Seconds after which a filter that is not polled expires, as in geth."""
@@ -210,9 +210,7 @@ class Filters:
         key = (filter_.pool, filter_.topic.name)
         if key not in self._replays:
             self._replays[key] = Replay(follower, filter_.topic.name)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(REPLAY_WAIT):
-                await self._replays[key].start(filter_).wait()
+        await wait_up_to(REPLAY_WAIT, self._replays[key].start(filter_).wait())
 
     async def _unread(self, filter_: Filter, client: str) -> tuple[str, int]:
         """Determine what a filter's poll returns now: (hash of the last block that it covers, number of changes).

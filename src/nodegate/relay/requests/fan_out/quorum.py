@@ -35,6 +35,7 @@ from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.chosen_nodes import Lanes, OneCharge, named_pick
 from nodegate.relay.requests.sending.client_blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, policy_of
+from nodegate.relay.tasks import wait_up_to
 
 HEDGE_DELAY = 1.0
 """Seconds that a quorum read waits for slow nodes before it sends the call to one more node."""
@@ -307,10 +308,7 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
     """Fetch the latest block of each chosen node. Nodes that return none in time are left out. Raises OverBudget."""
 
     async def head_of(pick: str) -> BlockRef | None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(HEAD_TIMEOUT):
-                return await fetch_block(sender, decision, LATEST, node={PICK: pick})
-        return None
+        return await wait_up_to(HEAD_TIMEOUT, fetch_block(sender, decision, LATEST, node={PICK: pick}))
 
     heads = await asyncio.gather(*map(head_of, picks))
     return {pick: head for pick, head in zip(picks, heads, strict=True) if head is not None}
