@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from typing import AnyStr
 
 import aiohttp
 from aiohttp import WSCloseCode
@@ -81,14 +82,15 @@ class Limits:
         raise CallFailed(error_object(LIMIT_EXCEEDED, f"too many subscriptions: {text}"))
 
     def count(self, connection: Connection, change: int) -> None:
-        _add(self._by_client, connection.client_id, change)
+        change_count(self._by_client, connection.client_id, change)
 
     def count_own_socket(self, connection: Connection, change: int) -> None:
         self.sockets += change
-        _add(self._own_sockets, connection.client_id, change)
+        change_count(self._own_sockets, connection.client_id, change)
 
 
-def _add(counts: Counter[str], client: str, change: int) -> None:
+def change_count(counts: Counter[AnyStr], client: AnyStr, change: int) -> None:
+    """Add to a client's count, and forget the client once that is zero."""
     counts[client] += change
     if not counts[client]:
         del counts[client]

@@ -60,6 +60,7 @@ from nodegate.relay.parts import Endpoint, RelayPart, Services
 from nodegate.relay.requests.calls.range_splitting import TOO_LARGE
 from nodegate.relay.subscriptions.calls import Caller
 from nodegate.relay.subscriptions.connection import Connection, Subscribed
+from nodegate.relay.subscriptions.relayed import change_count
 
 MAX_PARSED_BYTES = 2**20
 """The size limit for a node's response to eth_getLogs that is not a list of logs, and so has to be parsed."""
@@ -172,9 +173,7 @@ class Part(RelayPart):
         connection.held.pop(name, None)
         self._follower(connection.pool).feed.remove(removed)
         removed.charge.try_resize(0)
-        self._count[connection.client_id] -= 1
-        if not self._count[connection.client_id]:
-            del self._count[connection.client_id]
+        change_count(self._count, connection.client_id, -1)
         return True
 
     # The following methods serve filter calls, such as eth_newFilter and eth_getFilterChanges.

@@ -22,6 +22,7 @@ from nodegate.errors import Malformed
 from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.memory.budget import Charge
+from nodegate.relay.subscriptions.relayed import change_count
 from nodegate.relay.tasks import BackgroundTasks, wait_up_to
 
 FILTER_TTL = 300.0
@@ -134,9 +135,7 @@ class Filters:
         removed.lost = True
         removed.take()
         removed.charge.close()
-        self._count[removed.client_id] -= 1
-        if not self._count[removed.client_id]:
-            del self._count[removed.client_id]
+        change_count(self._count, removed.client_id, -1)
         self._save(Removed(name))
 
     def uninstall(self, name: str, pool: str) -> bool:

@@ -46,6 +46,7 @@ from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.results.gaps import NO_HISTORY
 from nodegate.relay.requests.sending.chosen_nodes import Lanes
 from nodegate.relay.requests.sending.job import decision_in
+from nodegate.relay.subscriptions.relayed import change_count
 
 CALL_BYTES = 65_536
 """Bytes of the relay's memory budget that each gRPC call reserves besides its messages: for its Python objects, and for
@@ -218,13 +219,8 @@ class GrpcProxy:
         if self._stream_counts[account] >= new.max_streams:
             return False
         self._stream_counts[account] += 1
-        stack.callback(self._forget_stream, account)
+        stack.callback(change_count, self._stream_counts, account, -1)
         return True
-
-    def _forget_stream(self, account: bytes) -> None:
-        self._stream_counts[account] -= 1
-        if not self._stream_counts[account]:
-            del self._stream_counts[account]
 
     def end_streams(self) -> None:
         """End the streams, with a status that makes clients retry. Other calls, such as payments, may finish."""
