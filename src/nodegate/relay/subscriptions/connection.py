@@ -21,7 +21,7 @@ from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.known_calls import FILTER_POLL
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
-from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse, failure
+from nodegate.relay.requests.messages.bodies import REQUEST_BYTES, HttpResponse, chunks_of, failure
 from nodegate.relay.requests.messages.responses import BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.messages.scanner import is_array
 from nodegate.relay.requests.sending.executor import Executor
@@ -149,11 +149,7 @@ class Connection:
 
     async def send(self, text: bytes) -> None:
         """Send a short response, and wait until the client reads again."""
-
-        async def chunks() -> AsyncIterator[bytes]:
-            yield text
-
-        await self._channel.send(chunks())
+        await self._channel.send(chunks_of(text))
 
     def drop(self, reason: str, code: int = WSCloseCode.POLICY_VIOLATION) -> None:
         """Close the connection, and send the reason in case the client still reads."""

@@ -24,7 +24,6 @@ from msgspec import Raw
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.guards import Declaration
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, CallFailed, RawJson, result_response, text_frame
-from nodegate.relay.memory.budget import Charge
 from nodegate.relay.subscriptions.connection import Connection, Subscribed
 from nodegate.relay.subscriptions.handover import Cause, Handover, SocketLink
 from nodegate.relay.subscriptions.relayed import (
@@ -114,9 +113,6 @@ class _Link(SocketLink):
         """The subscriptions that are moving to this node from another, and that this node has not confirmed yet. The
         key is the JSON-RPC id of the repeated subscribe call."""
 
-    async def call(self, number: int, method: str, params: object) -> None:
-        await self.send({"jsonrpc": "2.0", "id": number, "method": method, "params": params})
-
 
 class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
     """The subscriptions of one client connection, which share a WebSocket to a node.
@@ -124,16 +120,11 @@ class _Upstream(Handover[_Link, _Subscription, tuple[_Subscription, bytes]]):
     - `on_end`: called when that WebSocket has ended, and the subscriptions have not moved to another node."""
 
     def __init__(
-        self,
-        connection: Connection,
-        charge: Charge,
-        limits: Limits,
-        nodes: Sources,
-        on_end: Callable[[], None],
+        self, connection: Connection, limits: Limits, nodes: Sources, on_end: Callable[[], None]
     ) -> None:
         super().__init__(connection.budget.reserve(connection.client_id), limits.spares, Splice())
         self._connection = connection
-        self._charge = charge
+        self._charge = limits.new_charge(connection.client_id)
         self._limits = limits
         self._nodes = nodes
         self._on_end = on_end
@@ -395,9 +386,8 @@ class DeclaredSubscriptions:
         await self._tasks.close()
 
     def _open(self, connection: Connection) -> tuple[_Upstream, asyncio.Task[None]]:
-        charge = self._limits.new_charge(connection.client_id)
         nodes = Sources(connection.pool, self._reads_socket)
-        upstream = _Upstream(connection, charge, self._limits, nodes, partial(self._remove, connection))
+        upstream = _Upstream(connection, self._limits, nodes, partial(self._remove, connection))
         task = self._tasks.start(upstream.run())
         task.add_done_callback(lambda _: upstream.end())
         self._upstreams[connection] = upstream, task

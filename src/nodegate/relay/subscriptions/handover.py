@@ -109,6 +109,9 @@ class SocketLink(Link):
         """Send a document as JSON. Raises aiohttp.ClientError and OSError."""
         await self.socket.send_str(msgspec.json.encode(document).decode())
 
+    async def call(self, call_id: int, method: str, params: object) -> None:
+        await self.send({"jsonrpc": "2.0", "id": call_id, "method": method, "params": params})
+
     def is_leaving(self) -> bool:
         return self._nodes.is_leaving(self.socket)
 

@@ -5,7 +5,7 @@ delivered, and the next node's are held back. An event that both have sent shows
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
@@ -64,14 +64,14 @@ class Splice(Generic[Key, Event]):
 
     def __init__(self, is_ordered: Callable[[Key], bool] = lambda _: True) -> None:
         self._is_ordered = is_ordered
-        self._streams: dict[Key, _Stream] = {}
+        self._streams: defaultdict[Key, _Stream] = defaultdict(_Stream)
         self._held: list[tuple[Key, int, Event]] = []
         self._has_next = False
 
     def admits(self, key: Key, content: bytes, now: float) -> bool:
         """Record an event from the current node, and return whether to deliver it. Return False for a duplicate of an
         event that the previous node delivered before the switch."""
-        stream = self._stream(key)
+        stream = self._streams[key]
         digest = hash(content)
         if stream.expected.pop(digest, now) > now:
             return False
@@ -92,7 +92,7 @@ class Splice(Generic[Key, Event]):
     def hold(self, key: Key, content: bytes, event: Event) -> bool:
         """Buffer an event from the replacement node until that node takes over. Return True if the event is new,
         meaning that the current node has not delivered it."""
-        stream = self._stream(key)
+        stream = self._streams[key]
         digest = hash(content)
         stream.held.add(digest)
         self._held.append((key, digest, event))
@@ -137,11 +137,6 @@ class Splice(Generic[Key, Event]):
         """Forget a stream that has ended."""
         if (stream := self._streams.pop(key, None)) and stream.held:
             self._held = [each for each in self._held if each[0] != key]
-
-    def _stream(self, key: Key) -> _Stream:
-        if key not in self._streams:
-            self._streams[key] = _Stream()
-        return self._streams[key]
 
     def _remember(self, stream: _Stream, digest: int, now: float) -> None:
         stream.delivered.append((digest, now))

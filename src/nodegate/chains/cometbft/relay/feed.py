@@ -134,7 +134,7 @@ class _Link(SocketLink):
         of them could suppress an event by sending the next one first."""
 
     async def ask_height(self) -> None:
-        await self.send({"jsonrpc": "2.0", "id": _STATUS_ID, "method": "status", "params": {}})
+        await self.call(_STATUS_ID, "status", {})
 
 
 class QueryFeed(Handover[_Link, None, bytes]):
@@ -275,8 +275,7 @@ class QueryFeed(Handover[_Link, None, bytes]):
         link.start(partial(self._handle, link))
         link.reading.add_done_callback(lambda _: link.confirmed.set())
         try:
-            params = {"query": self._text}
-            await link.send({"jsonrpc": "2.0", "id": _SUBSCRIBE_ID, "method": "subscribe", "params": params})
+            await link.call(_SUBSCRIBE_ID, "subscribe", {"query": self._text})
             await link.confirmed.wait()
             if link.reading.done():
                 raise ConnectionError("the node has refused the query")

@@ -77,9 +77,7 @@ class _Link(SocketLink):
             if topic not in self.requested.values():
                 call_id = len(self.requested)
                 self.requested[call_id] = topic
-                await self.send(
-                    {"jsonrpc": "2.0", "id": call_id, "method": "eth_subscribe", "params": topic.params}
-                )
+                await self.call(call_id, "eth_subscribe", topic.params)
 
 
 def _confirm(topics: dict[str, Topic], requested: Mapping[int, Topic], response: Mapping[str, Any]) -> None:
