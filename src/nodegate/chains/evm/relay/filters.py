@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
+from dataclasses import dataclass, field
 from secrets import token_hex
 from weakref import WeakValueDictionary
 
@@ -44,6 +45,7 @@ _OWN_REQUEST_ID = re.compile(r"[0-9A-F]{32} ")
 many requests the same id."""
 
 
+@dataclass(eq=False)
 class Filters:
     """The installed filters of all pools.
 
@@ -54,28 +56,21 @@ class Filters:
     - `new_charge`: returns an empty memory reservation for a client.
     - `count`: the number of subscriptions and filters of each client, shared with the caller."""
 
-    def __init__(
-        self,
-        journal: FilterJournal,
-        follower: Callable[[str], Follower],
-        new_charge: Callable[[str], Charge],
-        count: Counter[str],
-    ) -> None:
-        self._journal = journal
-        self._follower = follower
-        self._new_charge = new_charge
-        self._count = count
-        self._filters: dict[str, Filter] = {}
-        # Filters that were restored from the journal, and collect no changes until their first poll.
-        self._dormant: set[str] = set()
-        # A lock for each filter that is being polled, so that its polls run one at a time.
-        self._polling: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        # The objects that fetch the blocks or logs which filters have missed, as during a restart, by pool and type of
-        # filter.
-        self._replays: dict[tuple[str, str], Replay] = {}
-        self._tasks = BackgroundTasks()
-        self._restoring: asyncio.Task[None] | None = None
-        self._is_handed_over = False
+    journal: FilterJournal
+    follower: Callable[[str], Follower]
+    new_charge: Callable[[str], Charge]
+    count: Counter[str]
+    _filters: dict[str, Filter] = field(default_factory=dict)
+    # Filters that were restored from the journal, and collect no changes until their first poll.
+    _dormant: set[str] = field(default_factory=set)
+    # A lock for each filter that is being polled, so that its polls run one at a time.
+    _polling: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    # The objects that fetch the blocks or logs which filters have missed, as during a restart, by pool and type of
+    # filter.
+    _replays: dict[tuple[str, str], Replay] = field(default_factory=dict)
+    _tasks: BackgroundTasks = field(default_factory=BackgroundTasks)
+    _restoring: asyncio.Task[None] | None = None
+    _is_handed_over: bool = False
 
     @property
     def installed(self) -> Collection[Filter]:
@@ -96,7 +91,7 @@ class Filters:
         self._is_handed_over = True
         if self._restoring is not None:
             self._restoring.cancel()
-        self._journal.close()
+        self.journal.close()
 
     async def close(self) -> None:
         self.hand_over()
@@ -114,7 +109,7 @@ class Filters:
             for name, each in list(self._filters.items()):
                 if now - each.used > FILTER_TTL or each.lost:
                     self.remove(name)
-            if not self._journal.is_current:
+            if not self.journal.is_current:
                 self._rewrite()
 
     def add(self, new: Filter) -> str:
@@ -129,13 +124,13 @@ class Filters:
     def remove(self, name: str) -> None:
         removed = self._filters.pop(name)
         if name not in self._dormant:
-            self._follower(removed.pool).feed.remove(removed)
+            self.follower(removed.pool).feed.remove(removed)
         self._dormant.discard(name)
         # Mark the filter as ended for any task that is still polling it, or fetching its missed changes.
         removed.lost = True
         removed.take()
         removed.charge.close()
-        change_count(self._count, removed.client_id, -1)
+        change_count(self.count, removed.client_id, -1)
         self._save(Removed(name))
 
     def uninstall(self, name: str, pool: str) -> bool:
@@ -199,7 +194,7 @@ class Filters:
         """Make a restored filter collect changes again, and wait briefly while the changes that it missed are fetched.
 
         Filters resume only when they are polled, so that abandoned ones cost no calls to nodes."""
-        follower = self._follower(filter_.pool)
+        follower = self.follower(filter_.pool)
         if name in self._dormant:
             self._dormant.remove(name)
             follower.feed.add(filter_)
@@ -217,7 +212,7 @@ class Filters:
         The number is 0 while changes missed during a restart are still being fetched, because those must come first."""
         if filter_.is_behind:
             return filter_.position.block, 0
-        follower = self._follower(filter_.pool)
+        follower = self.follower(filter_.pool)
         block = await follower.position(filter_.topic.name)
         count = len(filter_.items)
         if count and filter_.topic.shows_blocks:
@@ -240,7 +235,7 @@ class Filters:
             raise ConnectionResetError("the next relay has the filters")
 
     async def _restore(self) -> None:
-        records = await self._journal.open()
+        records = await self.journal.open()
         now = asyncio.get_running_loop().time()
         for record in records:
             if now - record.used <= FILTER_TTL:
@@ -252,7 +247,7 @@ class Filters:
         """Recreate a filter from its journal record, if the memory budget allows. Raises Malformed and ValueError."""
         params = msgspec.json.decode(record.params)
         topic = parse_topic(params)
-        charge = self._new_charge(record.client_id)
+        charge = self.new_charge(record.client_id)
         if not charge.try_resize(memory_of(params) + len(record.params)):
             return
         self._filters[record.name] = Filter(
@@ -266,7 +261,7 @@ class Filters:
             is_behind=topic.shows_blocks,
         )
         self._dormant.add(record.name)
-        self._count[record.client_id] += 1
+        self.count[record.client_id] += 1
 
     async def _save_after(self, delivery: Callable[[], Awaitable[object]], name: str) -> None:
         await delivery()
@@ -277,12 +272,12 @@ class Filters:
             self._save(Polled(name, filter_.used, filter_.position))
 
     def _save(self, record: Polled | Removed) -> None:
-        self._journal.append(record)
-        if self._journal.is_full:
+        self.journal.append(record)
+        if self.journal.is_full:
             self._rewrite()
 
     def _rewrite(self) -> None:
-        self._journal.rewrite(_record_of(name, each) for name, each in self._filters.items())
+        self.journal.rewrite(_record_of(name, each) for name, each in self._filters.items())
 
 
 def _record_of(name: str, filter_: Filter) -> Created:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from itertools import groupby
 from operator import attrgetter
@@ -75,30 +75,23 @@ def _cache_group(call: BatchCall, mark: str) -> int:
     return 1 if call.is_cacheable else 2
 
 
+@dataclass(eq=False)
 class Batches:
     """Splits batches into parts, serves each part, and joins the responses. `gateway` is the HTTP client for
     HAProxy."""
 
-    def __init__(
-        self,
-        gateway: Client,
-        validator: Validator,
-        finalized: FinalizedRequests,
-        ranges: BlockRanges,
-        finality: FinalityTags,
-    ) -> None:
-        self._gateway = gateway
-        self._validator = validator
-        self._finalized = finalized
-        self._ranges = ranges
-        self._finality = finality
+    gateway: Client
+    validator: Validator
+    finalized: FinalizedRequests
+    ranges: BlockRanges
+    finality: FinalityTags
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Validate each call of a batch, and serve the calls in parts. Raises the errors of `serve`."""
         writer = BatchWriter(sender.request)
         for body in await _slices(request.body, sender.reservation):
             reserved = sender.reservation.size
-            calls = await self._validator.validate_calls(sender, body)
+            calls = await self.validator.validate_calls(sender, body)
             if request.decision.allowed and (hits := sender.request.headers.get(CACHED_CALLS)):
                 calls = group_by_cache(calls, hits)
             await self.serve(sender, calls, writer)
@@ -145,7 +138,7 @@ class Batches:
         Closing `resources` releases its memory and its connection."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
         with Bill(batch.pool) as bill:
-            sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill, batch.nodes)
+            sender = Sender(self.gateway, batch.request, reservation, batch.guards, bill, batch.nodes)
             part = await self._send(sender, calls, resources, paid)
             if paid is not Paid.EVERYTHING:
                 batch.bill.merge(bill)
@@ -159,7 +152,7 @@ class Batches:
         try:
             if decision and decision.route is Route.FINALIZED and len(calls) > 1:
                 parsed = ParsedRequest(decision, text, [parse_call(call.text) for call in calls])
-                return await self._finalized.open_part(sender, parsed, resources)
+                return await self.finalized.open_part(sender, parsed, resources)
             response = resources.enter_context(await self._respond(sender, decision, text))
         except OSError:
             response = failure(MISSING_RESPONSE)
@@ -182,7 +175,7 @@ class Batches:
         needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
         if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
             return None
-        decision = await self._validator.validate(sender.request, text)
+        decision = await self.validator.validate(sender.request, text)
         if decision.route in _IN_PLACE:
             return decision
         if not needs_decision or not decision.allowed or decision.route is not Route.NODE:
@@ -198,11 +191,11 @@ class Batches:
             return sender.send(text, decision)
         call = parse_call(text)
         if decision.route is Route.FINALIZED:
-            return self._finalized.respond(sender, decision, call, is_part=True)
+            return self.finalized.respond(sender, decision, call, is_part=True)
         decision = admitted(decision, sender.request)
         if decision.route is Route.FINALITY:
-            return self._finality.respond(sender, decision, call)
-        return self._ranges.respond(RangeSender(sender), decision, call)
+            return self.finality.respond(sender, decision, call)
+        return self.ranges.respond(RangeSender(sender), decision, call)
 
 
 async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:

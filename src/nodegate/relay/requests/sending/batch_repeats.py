@@ -12,6 +12,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
 from typing import NamedTuple
@@ -115,6 +116,7 @@ class _Lacking(NamedTuple):
     """The kind of error that the node has returned for the call; None for an empty result such as `null`."""
 
 
+@dataclass(eq=False)
 class BatchCalls:
     """Finds the failed calls in the response to a batch, repeats them, and inserts their new responses.
 
@@ -122,23 +124,17 @@ class BatchCalls:
     - `checked_bytes`: the length of the response's beginning that needs no further check.
     - `one_by_one`: repeat each call alone, because HAProxy has already retried them together."""
 
-    def __init__(
-        self,
-        body: bytes,
-        guard: Guard,
-        send: Send,
-        reservation: Reservation,
-        *,
-        checked_bytes: int,
-        one_by_one: bool,
-    ) -> None:
-        self._body = body
-        self._guard = guard
-        self._send = send
-        self._reservation = reservation
-        self._checked_bytes = checked_bytes
-        self._group_size = 1 if one_by_one else MAX_TOGETHER
-        self._resources = ExitStack()
+    body: bytes
+    guard: Guard
+    send: Send
+    reservation: Reservation
+    checked_bytes: int
+    one_by_one: bool
+    _resources: ExitStack = field(default_factory=ExitStack)
+
+    @property
+    def _group_size(self) -> int:
+        return 1 if self.one_by_one else MAX_TOGETHER
 
     async def completed(self, response: HttpResponse) -> HttpResponse:
         """Retry the calls that have failed in a batch's response, and return it with their new responses in place. If
@@ -155,13 +151,13 @@ class BatchCalls:
         rest = Produced(self._chunks(response, headers), self._resources.close)
         body = bytearray()
         result = HttpResponse(
-            status=response.status, headers=headers, body=body, rest=rest, reservation=self._reservation
+            status=response.status, headers=headers, body=body, rest=rest, reservation=self.reservation
         )
         with ExitStack() as on_failure:
             on_failure.enter_context(result)
             await rest.read_into(body, CHUNK_BYTES)
             if is_whole:
-                await hold_back(result, self._reservation)
+                await hold_back(result, self.reservation)
             on_failure.pop_all()
         return result
 
@@ -171,10 +167,10 @@ class BatchCalls:
         is_plain = response.rest is None and "content-encoding" not in response.headers
         # HAProxy has already searched the beginning of the response for failed calls. For most batches, that is all of
         # it.
-        if is_plain and len(response.body) <= self._checked_bytes:
+        if is_plain and len(response.body) <= self.checked_bytes:
             return False
         start = HttpResponse(status=response.status, headers=response.headers, body=response.body)
-        if response.status != HTTPStatus.OK or not is_array(await _first(plain_chunks(start))):
+        if response.status != HTTPStatus.OK or not is_array(await anext(plain_chunks(start), b"")):
             return False
         if response.rest is not None:
             return True
@@ -196,8 +192,8 @@ class BatchCalls:
             text += chunk
             parts: list[bytes | _Lacking] = []
             done = 0
-            for start, end in response_spans(text, is_last=not chunk) if self._guard.may_lack(text) else ():
-                is_unchecked = offset + end > self._checked_bytes and end - start <= MAX_LACKING_BYTES
+            for start, end in response_spans(text, is_last=not chunk) if self.guard.may_lack(text) else ():
+                is_unchecked = offset + end > self.checked_bytes and end - start <= MAX_LACKING_BYTES
                 lacking = self._as_lacking(text[start:end]) if is_unchecked else None
                 if lacking is not None and lacking.id not in repeated:
                     repeated.add(lacking.id)
@@ -211,7 +207,7 @@ class BatchCalls:
             text = text[passed:]
 
     def _as_lacking(self, text: bytes) -> _Lacking | None:
-        ids = batch_ids(b"[%b]" % text) if self._guard.may_lack(text) else None
+        ids = batch_ids(b"[%b]" % text) if self.guard.may_lack(text) else None
         if (
             not ids
             or len(ids) > 1
@@ -221,10 +217,10 @@ class BatchCalls:
             return None
         own_id, call = found
         method = str(json_field(call, "method"))
-        reading = self._guard.classify(HTTPStatus.OK, text, method)
+        reading = self.guard.classify(HTTPStatus.OK, text, method)
         # A call that a provider has throttled is not repeated, because more calls would only prolong the throttling.
         is_fault = reading.outcome.is_fault and not reading.is_throttling
-        if not is_fault and not self._guard.is_miss(method, text):
+        if not is_fault and not self.guard.is_miss(method, text):
             return None
         # If the call has returned an error, its retry excludes this node. If it has returned `null`, which may be
         # correct, the retry is routed like a new call, and the usual failover decides whether to ask another node.
@@ -235,9 +231,9 @@ class BatchCalls:
     def _calls(self) -> dict[object, tuple[str, bytes]]:
         """The batch's calls as (id, JSON), by normalised id. Calls that share an id are left out and never retried
         singly, because their responses cannot be distinguished."""
-        ids = [str(each, "utf-8") for each in batch_ids(self._body) or ()]
+        ids = [str(each, "utf-8") for each in batch_ids(self.body) or ()]
         counts = Counter(map(id_key, ids))
-        calls = zip(ids, call_texts(self._body), strict=False)
+        calls = zip(ids, call_texts(self.body), strict=False)
         return {id_key(each): (each, bytes(text)) for each, text in calls if counts[id_key(each)] == 1}
 
     async def _chunks(self, response: HttpResponse, headers: CIMultiDict[str]) -> AsyncIterator[bytes]:
@@ -287,12 +283,12 @@ class BatchCalls:
         None if the repeat has failed and the original response stays."""
 
         async def send(group: Sequence[_Lacking]) -> Responses | None:
-            if (response := await self._send([each.call for each in group], group[0].fault)) is None:
+            if (response := await self.send([each.call for each in group], group[0].fault)) is None:
                 return None
             resources.enter_context(response)
             if not _is_outcome(response):
                 return None
-            return Responses(response, [each.id for each in group], self._reservation)
+            return Responses(response, [each.id for each in group], self.reservation)
 
         by_fault = (
             [each for each in calls if each.fault is fault] for fault in {each.fault for each in calls}
@@ -311,9 +307,3 @@ def _is_outcome(response: HttpResponse) -> bool:
     if rule := response.headers.get(RULE):
         return rule == BLOCK_UNAVAILABLE
     return response.status not in _NO_RESPONSE_STATUSES and response.body.lstrip().startswith((b"{", b"["))
-
-
-async def _first(chunks: AsyncIterator[bytes]) -> bytes:
-    async for chunk in chunks:
-        return chunk
-    return b""
