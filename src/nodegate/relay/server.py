@@ -116,7 +116,6 @@ class Server:
 
     def __init__(self, paths: Paths) -> None:
         receipts.count_in(paths.directory)
-        self._paths = paths
         self._connections: dict[str, Connection] = {}
         self._event_streams: set[EventStream] = set()
         self._names = count(1)

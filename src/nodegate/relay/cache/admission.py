@@ -437,10 +437,6 @@ def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
     return evidence.transaction_count(value) is not None
 
 
-def _is_range(call: CacheableCall) -> bool:
-    return call.method == LOGS and isinstance(call.block, int)
-
-
 def _has_own_fields(cache: PoolCache, call: CacheableCall) -> bool:
     rules = cache.state.rules.get(call.method)
     return rules is not None and (rules.is_decimal or rules.has_own_fields)
@@ -483,7 +479,7 @@ def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | N
     log_query = logs.parse_query(call)
     span = log_query.span if log_query else candidate.span
     heights = logs.heights_of(result)
-    if (_is_range(call) and log_query is None) or heights is None or not logs.is_within(heights, span):
+    if (logs.is_range(call) and log_query is None) or heights is None or not logs.is_within(heights, span):
         return None
     return structs.replace(candidate, span=span, log_query=log_query, log_count=len(heights))
 

@@ -65,6 +65,10 @@ class Step(NamedTuple):
     """The block range of the cached segment that has these logs; None if they must be fetched from a node."""
 
 
+def is_range(call: CacheableCall) -> bool:
+    return call.method == LOGS and isinstance(call.block, int)
+
+
 def parse_query(call: CacheableCall) -> LogQuery | None:
     """Parse an `eth_getLogs` call. Return None unless it has a range of finalized blocks and a standard filter."""
     if call.method != LOGS or not isinstance(call.block, int):

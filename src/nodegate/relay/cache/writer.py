@@ -215,14 +215,11 @@ class Writer:
         if group.discarded:
             self._backend.remove(group.discarded)
         deleted = set(self._older_than_deletion(group))
-        rows = []
-        for key, (origin, value) in group.entries.items():
-            if key in deleted:
-                continue
-            if key in group.uncompressed:
-                rows.append((key, origin, compress(key, value)))
-            else:
-                rows.append((key, origin, value))
+        rows = [
+            (key, origin, compress(key, value) if key in group.uncompressed else value)
+            for key, (origin, value) in group.entries.items()
+            if key not in deleted
+        ]
         self._backend.put(rows)
         if overtaken := [key for key in self._older_than_deletion(group) if key not in deleted]:
             self._backend.remove(overtaken)

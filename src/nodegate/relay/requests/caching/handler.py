@@ -118,7 +118,7 @@ class FinalizedRequests:
                 return HttpResponse(status=HTTPStatus.OK, headers=headers, body=body)
             access.cache.count(misses=1)
             decision = for_nodes(decision, sender, call.text)
-            if _is_range(cacheable):
+            if logs.is_range(cacheable):
                 ranges = CachingRangeSender(sender, access, flight)
                 return await self._ranges.respond(ranges, decision, cacheable)
             response = await sender.send(call.text, decision)
@@ -231,13 +231,9 @@ def _must_bypass(request: Request) -> bool:
     return any(map(_BYPASS_HEADER.match, headers))
 
 
-def _is_range(call: CacheableCall) -> bool:
-    return call.method == LOGS and isinstance(call.block, int)
-
-
 async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) -> bytes | None:
     """The response to a call, if the cache has all of its result."""
-    if access.cache.settings.combine_log_ranges and _is_range(call):
+    if access.cache.settings.combine_log_ranges and logs.is_range(call):
         parts = await read_segments(access, call, sender.reservation)
         if parts is None and await access.admission.confirm(access.cache, [call.key]):
             parts = await read_segments(access, call, sender.reservation)
