@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from nodegate.chains.beacon import blobs, checks, history
 from nodegate.errors import Malformed
 from nodegate.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
+from nodegate.kinds.documents import dig, document_of
 from nodegate.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
-from nodegate.model import Answer, Criteria, Node, Question, Reading, Responses, Seconds, Traffic
+from nodegate.model import Criteria, Node, Question, Reading, Responses, Seconds, Traffic
 from nodegate.model.lanes import OLD_BLOCKS
 from nodegate.ports import Conventions
 
@@ -91,14 +92,11 @@ class Beacon(KindAdapter):
         responses = yield tuple(
             _request(path, further=True, reuse_key=keys.get(path, "")) for path in OPTIONAL_PATHS
         )
-        optional = dict(zip(OPTIONAL_PATHS, map(_optional_data, responses), strict=True))
+        optional = dict(zip(OPTIONAL_PATHS, map(document_of, responses), strict=True))
         head = quantity(state.get("head_slot"), "head_slot")
-        chain = optional_quantity(optional.get(CONTRACT, {}).get("chain_id"))
-        software = _SOFTWARE.match(str(optional.get(VERSION, {}).get("version")))
-        finalized = optional.get(FINALITY, {}).get("finalized")
-        epoch = None
-        if isinstance(finalized, dict):
-            epoch = optional_quantity(finalized.get("epoch"))
+        chain = optional_quantity(dig(optional, CONTRACT, "data", "chain_id"))
+        software = _SOFTWARE.match(str(dig(optional, VERSION, "data", "version")))
+        epoch = optional_quantity(dig(optional, FINALITY, "data", "finalized", "epoch"))
         behind = head // SLOTS_PER_EPOCH - epoch if epoch is not None else 0
         limit = node.options.get("max_unfinalized")
         if type(limit) is not int:
@@ -113,7 +111,7 @@ class Beacon(KindAdapter):
             height=head,
             claimed_tip=head + (optional_quantity(state.get("sync_distance")) or 0),
             syncing=state.get("is_syncing") is True,
-            peers=optional_quantity(optional.get(PEERS, {}).get("connected")),
+            peers=optional_quantity(dig(optional, PEERS, "data", "connected")),
             chain=None if chain is None else str(chain),
             app=software and software[1][:MAX_STRING_LENGTH],
             version=software and software[2][:MAX_STRING_LENGTH],
@@ -133,13 +131,3 @@ def _request(path: str, *, further: bool = False, reuse_key: str = "") -> Questi
     return Question(
         method="GET", path=path, headers=headers, parallel=further, optional=further, reuse_key=reuse_key
     )
-
-
-def _optional_data(response: Answer) -> Mapping[str, Any]:
-    """The `data` of an optional response; empty if it is unavailable."""
-    try:
-        if response.status == 200:
-            return part(parse_object(response.body), "data")
-        return {}
-    except Malformed:
-        return {}

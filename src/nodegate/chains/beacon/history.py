@@ -15,9 +15,9 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from typing import Final, NamedTuple
 
-from nodegate.errors import Malformed
 from nodegate.kinds.adapter import Conversation
-from nodegate.kinds.fields import optional_hash, parse_object, part, quantity
+from nodegate.kinds.documents import dig, document_of
+from nodegate.kinds.fields import optional_hash, optional_quantity
 from nodegate.model import Node, Question, Scalar
 
 HEADERS: Final = "/eth/v1/beacon/headers/"
@@ -148,10 +148,7 @@ def _header(block: str) -> Conversation[_Header | None]:
     (response,) = yield (request,)
     if response.status in TRANSIENT_STATUSES:
         raise _Interrupted
-    if response.status != 200:
+    message = dig(document_of(response), "data", "header", "message")
+    if (slot := optional_quantity(dig(message, "slot"))) is None:
         return None
-    try:
-        message = part(part(part(parse_object(response.body), "data"), "header"), "message")
-        return _Header(quantity(message.get("slot"), "slot"), optional_hash(message.get("parent_root")))
-    except Malformed:
-        return None
+    return _Header(slot, optional_hash(message.get("parent_root")))

@@ -14,6 +14,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from nodegate.base.text.placeholders import dig
+from nodegate.chains.evm.headers import block_call
 from nodegate.kinds.adapter import Conversation, OptionValidator, boolean, noting_timeouts, whole_number
 from nodegate.kinds.fields import optional_quantity, parse_balance
 from nodegate.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
@@ -199,8 +200,7 @@ def _send(calls: Sequence[Call], *, batches: bool) -> Conversation[dict[Call, Re
     return dict(zip(calls, replies, strict=True))
 
 
-def _ask(method: str, *params: Any) -> Conversation[Reply]:
-    call = Call(method=method, params=params)
+def ask(call: Call) -> Conversation[Reply]:
     (response,) = yield (replace(single(call), optional=True),)
     return parse_single(call, response)
 
@@ -221,7 +221,7 @@ def _false_zeros(
     if not zeros or (zeros == {1} and not is_claimed):
         return set()
     block = hex(max(zeros))
-    miner = dig((yield from _ask(_EARLIEST.method, block, False)).result, "miner")
+    miner = dig((yield from ask(block_call(block))).result, "miner")
     then = now = None
     if isinstance(miner, str) and miner != _ZERO_ADDRESS:
         calls = [Call(method=_LATEST_STATE.method, params=(miner, each)) for each in (block, "latest")]
@@ -266,7 +266,7 @@ def _block_limit(claimed: int) -> Conversation[dict[str, Scalar]]:
     lacking, first, block = 0, claimed, claimed - 1
     is_soft = False
     while first - lacking > 1:
-        if not is_conclusive(reply := (yield from _ask(_EARLIEST.method, hex(block), False))):
+        if not is_conclusive(reply := (yield from ask(block_call(hex(block))))):
             return {}
         if _number_of(reply) == block:
             first = block
@@ -274,7 +274,8 @@ def _block_limit(claimed: int) -> Conversation[dict[str, Scalar]]:
             lacking, is_soft = block, reply.error is not None
         block = (lacking + first) // 2 if lacking else 1
     if is_soft:
-        logs = yield from _ask("eth_getLogs", {"fromBlock": hex(lacking), "toBlock": hex(lacking)})
+        span = {"fromBlock": hex(lacking), "toBlock": hex(lacking)}
+        logs = yield from ask(Call(method="eth_getLogs", params=(span,)))
         is_soft = logs.error is not None and is_conclusive(logs)
     return {FIRST_BLOCK: first if lacking else 0, "soft_blocks": is_soft}
 
@@ -282,9 +283,9 @@ def _block_limit(claimed: int) -> Conversation[dict[str, Scalar]]:
 def _lacks_receipts(block: int) -> Conversation[bool]:
     """True if a sample proves that a node lacks a block's receipts. Any limit that it misses is left to the search for
     old logs in `data_checks/log_retention.py`."""
-    reply = yield from _ask("eth_getBlockReceipts", hex(block))
+    reply = yield from ask(Call(method="eth_getBlockReceipts", params=(hex(block),)))
     if reply.result == []:
-        return bool(dig((yield from _ask(_EARLIEST.method, hex(block), False)).result, "transactions"))
+        return bool(dig((yield from ask(block_call(hex(block)))).result, "transactions"))
     return reply.result is None and is_conclusive(reply) and not is_unsupported(reply)
 
 
@@ -393,6 +394,4 @@ def _balance(reply: Reply | None) -> int | None:
 
 def _number_of(reply: Reply | None) -> int | None:
     """The number of the returned block; None if there is none."""
-    if reply is None or not isinstance(reply.result, dict):
-        return None
-    return optional_quantity(reply.result.get("number"))
+    return None if reply is None else optional_quantity(dig(reply.result, "number"))

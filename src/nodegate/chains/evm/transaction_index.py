@@ -17,7 +17,7 @@ from nodegate.chains.evm.checks import is_offered
 from nodegate.chains.evm.headers import block_call
 from nodegate.kinds.adapter import Conversation, is_on
 from nodegate.kinds.fields import optional_hash
-from nodegate.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
+from nodegate.kinds.jsonrpc import Call, Reply, batch, parse_batch
 from nodegate.kinds.sampling import Finding, Search
 from nodegate.model import Node, Scalar
 
@@ -48,7 +48,7 @@ def probe_index(node: Node, height: int, latest: Mapping[str, Any]) -> Conversat
 def _sample(further: int, height: int) -> Conversation[Finding]:
     """Test whether the node finds a block's first transaction by its hash. The first is used because some chains append
     system transactions that no node indexes."""
-    block = yield from _send(block_call(hex(height)))
+    block = yield from history.ask(block_call(hex(height)))
     if not history.is_conclusive(block):
         return Finding.FAILED
     transaction = _first_transaction([block])
@@ -58,7 +58,7 @@ def _sample(further: int, height: int) -> Conversation[Finding]:
         transaction = _first_transaction(parse_batch(calls, response) or ())
     if transaction is None:
         return Finding.NOTHING
-    reply = yield from _send(replace(_LOOKUP, params=(transaction,)))
+    reply = yield from history.ask(replace(_LOOKUP, params=(transaction,)))
     if reply.error is not None:  # geth also returns an error while it builds its index
         return Finding.FAILED
     return Finding.LACKS if reply.result is None else Finding.HAS
@@ -66,8 +66,3 @@ def _sample(further: int, height: int) -> Conversation[Finding]:
 
 def _first_transaction(blocks: Iterable[Reply]) -> str | None:
     return next(filter(None, (optional_hash(dig(block.result, "transactions.0")) for block in blocks)), None)
-
-
-def _send(call: Call) -> Conversation[Reply]:
-    (response,) = yield (replace(single(call), optional=True),)
-    return parse_single(call, response)
