@@ -45,7 +45,7 @@ _OWN_REQUEST_ID = re.compile(r"[0-9A-F]{32} ")
 many requests the same id."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class Filters:
     """The installed filters of all pools.
 

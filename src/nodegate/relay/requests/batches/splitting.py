@@ -75,7 +75,7 @@ def _cache_group(call: BatchCall, mark: str) -> int:
     return 1 if call.is_cacheable else 2
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class Batches:
     """Splits batches into parts, serves each part, and joins the responses. `gateway` is the HTTP client for
     HAProxy."""

@@ -116,7 +116,7 @@ class _Lacking(NamedTuple):
     """The kind of error that the node has returned for the call; None for an empty result such as `null`."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class BatchCalls:
     """Finds the failed calls in the response to a batch, repeats them, and inserts their new responses.
 
