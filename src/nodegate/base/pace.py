@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import TypeVar
+
+T = TypeVar("T")
 
 IDLE_INTERVAL = 5.0
 """Seconds between two runs of a periodic job in an idle gateway."""
@@ -30,13 +33,12 @@ def until_tick(interval: float) -> float:
     return tick_delay(asyncio.get_running_loop().time(), interval)
 
 
-async def wait_at_most(seconds: float | None, waiting: Awaitable[object]) -> bool:
-    """Await `waiting`, but cancel it after `seconds` (None: never). Returns whether it has finished in time."""
+async def wait_at_most(seconds: float | None, work: Awaitable[T]) -> T | None:
+    """Await `work`, and return its result. After `seconds` (None: never), cancel it and return None."""
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
-            await waiting
-            return True
-    return False
+            return await work
+    return None
 
 
 class Pace:

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from nodegate.base.pace import Pace
+from nodegate.base.pace import Pace, wait_at_most
 from nodegate.base.text.suggestions import did_you_mean
 from nodegate.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.haproxy.contract.paths import Paths
@@ -415,9 +415,7 @@ class ApiKeyService:
                 is_done = False
             keys = (record.enforced for record in self._store.effective_records().values())
             waits = (end - now for key in keys for end in (key.expires, key.previous_expires) if end > now)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(waits, default=None) if is_done else UPDATE_INTERVAL):
-                    await self._wake.wait()
+            await wait_at_most(min(waits, default=None) if is_done else UPDATE_INTERVAL, self._wake.wait())
 
     async def _publish(self) -> None:
         async with self._publishing:

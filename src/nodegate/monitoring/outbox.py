@@ -7,10 +7,10 @@ import logging
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
 from nodegate.base.doubling import doubled
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import NodegateError, Refused, Unavailable
 from nodegate.model import Instant
 from nodegate.ports import Clock
@@ -101,9 +101,7 @@ class Outbox(ABC, Generic[M]):
             if self._backing_off:  # new messages do not shorten the backoff
                 await asyncio.sleep(delay)
                 continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay):
-                    await self._wake.wait()
+            await wait_at_most(delay, self._wake.wait())
 
     async def deliver(self) -> float:
         """Send due messages until the receiver appears to be down; return the seconds until the next round."""

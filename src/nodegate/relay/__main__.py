@@ -24,7 +24,7 @@ LOG_REPEAT_INTERVAL = 3600.0
 
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
-"""The number by which glibc's `mallopt` identifies its mmap threshold option, from `malloc.h`."""
+"""The numbers by which glibc's `mallopt` identifies these two options, from `malloc.h`."""
 
 MMAP_THRESHOLD_BYTES = 262_144
 """The size from which glibc allocates a buffer with `mmap`, so that freeing it returns the memory at once."""

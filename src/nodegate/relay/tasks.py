@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
 from typing import Any, TypeVar
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -32,14 +31,6 @@ async def cancel_all(tasks: Iterable[asyncio.Future[Any]]) -> None:
     for task in waiting:
         task.cancel()
     await asyncio.gather(*waiting, return_exceptions=True)
-
-
-async def wait_up_to(seconds: float | None, work: Awaitable[T]) -> T | None:
-    """Await `work`, and return its result. After `seconds`, cancel it and return None."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            return await work
-    return None
 
 
 class BackgroundTasks:

@@ -139,7 +139,7 @@ def test_the_next_trial_is_near_however_long_the_outage_has_lasted(seconds: int)
     daemon.recover()
 
 
-def test_each_relapse_doubles_the_wait_up_to_a_limit_until_it_is_forgotten() -> None:
+def test_each_relapse_doubles_the_wait_at_most_a_limit_until_it_is_forgotten() -> None:
     daemon = Daemon()
     waits = []
     for _ in range(7):

@@ -126,7 +126,7 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
     for number in signals:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
-        if await wait_at_most(EXIT_TIMEOUT, process.wait()):
+        if await wait_at_most(EXIT_TIMEOUT, process.wait()) is not None:
             return
 
 

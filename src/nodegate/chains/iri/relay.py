@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from nodegate.base.pace import wait_at_most
 from nodegate.haproxy.contract.decision import Route
 from nodegate.haproxy.contract.headers import PICK, SOURCE
 from nodegate.model.lanes import HISTORY_LANE
@@ -26,7 +27,6 @@ from nodegate.relay.requests.messages.bodies import BodyWriter
 from nodegate.relay.requests.messages.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sending.chosen_nodes import Lanes
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender
-from nodegate.relay.tasks import wait_up_to
 
 TRANSACTION_TRYTES = 2673
 
@@ -99,7 +99,7 @@ async def completed(
     if len(transactions) != len(hashes) or _MISSING not in transactions:
         return None
     found = dict(zip(hashes, transactions, strict=True))
-    await wait_up_to(REFETCH_TIMEOUT, _fill(call, found, picks[:MAX_REFETCHES], fetch, trust))
+    await wait_at_most(REFETCH_TIMEOUT, _fill(call, found, picks[:MAX_REFETCHES], fetch, trust))
     merged = [found[name] for name in hashes]
     return merged if merged != transactions else None
 

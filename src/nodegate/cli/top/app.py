@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import ClassVar
 
 from rich.text import Text
@@ -14,6 +13,7 @@ from textual.binding import Binding, BindingType
 from textual.coordinate import Coordinate
 from textual.widgets import DataTable, Footer, Input, Static, TabbedContent, TabPane
 
+from nodegate.base.pace import wait_at_most
 from nodegate.base.text.formats import span
 from nodegate.cli.shared.client import AdminClient
 from nodegate.cli.shared.output import clean
@@ -118,9 +118,7 @@ class Top(App[None]):
     async def _poll(self) -> None:
         """Poll forever. A lost connection is shown until the gateway responds again."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._interval):
-                    await self._refresh_now.wait()
+            await wait_at_most(self._interval, self._refresh_now.wait())
             self._refresh_now.clear()
             try:
                 self._data = await asyncio.to_thread(self._feed.read)

@@ -13,7 +13,7 @@ from operator import attrgetter
 from pathlib import Path
 
 from nodegate.base.net.addresses import local_host_port
-from nodegate.base.pace import IDLE_INTERVAL, Pace
+from nodegate.base.pace import IDLE_INTERVAL, Pace, wait_at_most
 from nodegate.errors import NotFound, Unavailable
 from nodegate.model import Instant, Seconds, Snapshot, Status
 from nodegate.model.actor import ActorType
@@ -173,14 +173,7 @@ class Alerting:
             spent += await self._evaluate_rules()
             await self._save_events_for(max(EVALUATION_INTERVAL, IDLE_FACTOR * spent))
             if pace is not None and pace.is_idle and not self._occurred:
-                await self._until_event(IDLE_INTERVAL - EVALUATION_INTERVAL)
-
-    async def _until_event(self, seconds: float) -> bool:
-        """Wait up to `seconds` for an event; return whether there is one."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                return await self._wake.wait()
-        return False
+                await wait_at_most(IDLE_INTERVAL - EVALUATION_INTERVAL, self._wake.wait())
 
     async def _resume(self) -> None:
         """Load the states, alerts and queued notifications that were stored before the restart. If an alert has already
@@ -202,7 +195,7 @@ class Alerting:
         loop = asyncio.get_running_loop()
         until = loop.time() + duration
         while (left := until - loop.time()) > 0:
-            if not await self._until_event(left):
+            if not await wait_at_most(left, self._wake.wait()):
                 return
             self._wake.clear()
             await self._save_events()

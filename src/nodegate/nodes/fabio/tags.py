@@ -58,7 +58,8 @@ def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
 
 def split_options(words: Sequence[str]) -> dict[str, str]:
     """Split `weight=0.2 strip=/a flag` into names and values. A bare name has an empty value; the last one wins."""
-    return dict(word.partition("=")[::2] for word in words)
+    parts = (word.partition("=") for word in words)
+    return {name: value for name, _, value in parts}
 
 
 def format_options(options: Mapping[str, str]) -> str:

@@ -6,9 +6,10 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
+from nodegate.base.pace import wait_at_most
 from nodegate.base.plugins import package_of
 from nodegate.errors import Unavailable
 from nodegate.kinds import PACKAGE, conventions_of
@@ -277,9 +278,7 @@ class Prober:
         if has_free_slot and (due := self._schedule.next_due()) is not None:
             self._waiting_until = due
             delay = max(MIN_TICK_INTERVAL, due - self._clock.now())
-        with suppress(TimeoutError):
-            async with asyncio.timeout(delay):
-                await self._wake.wait()
+        await wait_at_most(delay, self._wake.wait())
 
     async def _probe(self, start: Start, exchanger: Exchanger) -> None:
         """One probe. An internal error is logged and not held against the node, which is probed again."""

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from nodegate.base.pace import wait_at_most
 from nodegate.errors import Unavailable
 from nodegate.relay.cache.backend import Backend, Counts, Origin
 from nodegate.relay.cache.compression import compress
-from nodegate.relay.tasks import wait_up_to
 
 log = logging.getLogger("nodegate.cache")
 
@@ -204,7 +204,7 @@ class Writer:
             # Free the values that were just written, which would otherwise stay in memory until the next batch of
             # writes.
             del group
-            await wait_up_to(WRITE_INTERVAL, self._urgent.wait())
+            await wait_at_most(WRITE_INTERVAL, self._urgent.wait())
         self._writing = None
 
     def _write(self, group: _Group) -> None:

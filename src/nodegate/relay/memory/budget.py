@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Self
 
-from nodegate.relay.tasks import wait_up_to
+from nodegate.base.pace import wait_at_most
 
 TOTAL_BYTES = 160 * 2**20
 
@@ -142,7 +142,7 @@ class MemoryBudget:
         waiter = _Waiter(reservation, size, asyncio.Event())
         self._waiters.append(waiter)
         try:
-            await wait_up_to(within, waiter.granted.wait())
+            await wait_at_most(within, waiter.granted.wait())
         except asyncio.CancelledError:
             # The request may have been granted its memory just as it was cancelled. That memory is released here,
             # because the request's own cleanup may already have run.

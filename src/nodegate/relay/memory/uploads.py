@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import dataclass
 from typing import Protocol
 
+from nodegate.base.pace import wait_at_most
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
-from nodegate.relay.tasks import wait_up_to
 
 MAX_BODY_BYTES = 4_194_304
 """The size limit for a message on a client's WebSocket, and for the body of a subscription or filter call."""
@@ -83,7 +83,7 @@ async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) ->
                 if fast_lag.seconds >= SLOW_LAG or duration >= SLOW_DURATION:
                     reservation.offer(give_way)
                 start = clock()
-                chunk = await wait_up_to(CHECK_INTERVAL, upload.readany()) or b""
+                chunk = await wait_at_most(CHECK_INTERVAL, upload.readany()) or b""
                 elapsed = clock() - start
                 duration += elapsed
                 for each in (lag, fast_lag):

@@ -113,7 +113,7 @@ def test_the_cool_down_comes_between_two_actions() -> None:
     assert decided(facts(*TWO), before, now=NOW + 50).action is Action.START
 
 
-def test_each_failure_doubles_the_wait_up_to_an_hour() -> None:
+def test_each_failure_doubles_the_wait_at_most_an_hour() -> None:
     waits = [wait_after(ledger(failures=count), RULES) for count in (0, 1, 2, 3, 6, 40)]
     assert waits == [60, 120, 240, 480, 3600, 3600]
     assert wait_after(ledger(failures=1), rules(cooldown=0)) > 0

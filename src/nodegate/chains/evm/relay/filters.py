@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from nodegate.base.pace import wait_at_most
 from nodegate.chains.evm.relay.feed import Filter, Position
 from nodegate.chains.evm.relay.filter_journal import Created, FilterJournal, Polled, Removed
 from nodegate.chains.evm.relay.follower import Follower
@@ -24,7 +25,7 @@ from nodegate.model.refusals import SERVER_ERROR
 from nodegate.relay.jsonrpc import CallFailed, error_object
 from nodegate.relay.memory.budget import Charge
 from nodegate.relay.subscriptions.relayed import change_count
-from nodegate.relay.tasks import BackgroundTasks, wait_up_to
+from nodegate.relay.tasks import BackgroundTasks
 
 FILTER_TTL = 300.0
 """Seconds after which a filter that is not polled expires, as in geth."""
@@ -204,7 +205,7 @@ class Filters:
         key = (filter_.pool, filter_.topic.name)
         if key not in self._replays:
             self._replays[key] = Replay(follower, filter_.topic.name)
-        await wait_up_to(REPLAY_WAIT, self._replays[key].start(filter_).wait())
+        await wait_at_most(REPLAY_WAIT, self._replays[key].start(filter_).wait())
 
     async def _unread(self, filter_: Filter, client: str) -> tuple[str, int]:
         """Determine what a filter's poll returns now: (hash of the last block that it covers, number of changes).

@@ -6,11 +6,11 @@ import asyncio
 import time
 from typing import Self
 
+from nodegate.base.pace import wait_at_most
 from nodegate.haproxy.contract.headers import UNITS
 from nodegate.relay.cache.admission import Admission, is_likely_stored
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.http.server import Request
-from nodegate.relay.tasks import wait_up_to
 
 LIGHT_CLIENT_UNITS = 200
 """The tolerance, in compute units, in deciding whether to wait for another client's identical call.
@@ -78,7 +78,7 @@ class Coalescer:
         leader = self._leaders.get(name)
         node_seconds = 0.0
         if leader and _is_worth_waiting_for(leader, request) and is_likely_stored(cache, method):
-            await wait_up_to(THIRD_PARTY_WAIT if cache.state.has_third_parties else None, leader.wait())
+            await wait_at_most(THIRD_PARTY_WAIT if cache.state.has_third_parties else None, leader.wait())
             node_seconds = time.monotonic() - leader.started
         else:
             self._leaders[name] = flight

@@ -12,6 +12,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 from nodegate.base.chains import JSON_RPC_DEFAULT
+from nodegate.base.pace import wait_at_most
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
 from nodegate.kinds.differences import Differences, differences_of
@@ -35,7 +36,6 @@ from nodegate.relay.requests.sending.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.sending.chosen_nodes import Lanes, OneCharge, named_pick
 from nodegate.relay.requests.sending.client_blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.sending.sender import RESPONSE_HEADERS, Sender, policy_of
-from nodegate.relay.tasks import wait_up_to
 
 HEDGE_DELAY = 1.0
 """Seconds that a quorum read waits for slow nodes before it sends the call to one more node."""
@@ -308,7 +308,7 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
     """Fetch the latest block of each chosen node. Nodes that return none in time are left out. Raises OverBudget."""
 
     async def head_of(pick: str) -> BlockRef | None:
-        return await wait_up_to(HEAD_TIMEOUT, fetch_block(sender, decision, LATEST, node={PICK: pick}))
+        return await wait_at_most(HEAD_TIMEOUT, fetch_block(sender, decision, LATEST, node={PICK: pick}))
 
     heads = await asyncio.gather(*map(head_of, picks))
     return {pick: head for pick, head in zip(picks, heads, strict=True) if head is not None}
