@@ -15,9 +15,18 @@ from nodegate.lab.server import NodeServer
 from support import new_address
 from support.dataplane.dataplane_support import Response
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import Declared, Gateway, ids, quick_lab
+from support.gateway import QUICK, Declared, Gateway, ids, quick_lab
 
 MAX_CANDIDATES = 500
+
+SELDOM_PROBED = QUICK.replace("interval = 0.25", "interval = 1.0")
+"""Settings for a test that mostly waits for something other than a probe. Meanwhile, probes are most of its cost."""
+
+
+def volunteered(owner: str) -> dict[str, Any]:
+    """The fields for `Site.register` of a volunteer's node that most clients stick to. A suspension outlasts the node,
+    so each case needs its own `owner`."""
+    return {"weight": 256, "labels": {"volunteer": owner, "probation": "passed"}}
 
 
 @dataclass
@@ -26,7 +35,7 @@ class Client:
 
     session: ClientSession
     url: str
-    address: str
+    address: str = ""
     node: str = ""
 
     async def request(self, method: str, path: str = "/", **options: Any) -> Response:
@@ -82,11 +91,17 @@ class Site:
         return nodes
 
     async def register(self, nodes: Sequence[NodeServer], **record: Any) -> None:
-        """Add nodes of the lab to the gateway, for a test that prepares them first or expects them not to serve."""
+        """Add nodes to the gateway, for a test that prepares them first or expects them not to serve."""
         for node in nodes:
             declared = {"id": node.id, "url": node.url, "kind": node.kind, "pool": "main"}
             await self.gateway.api("POST", "/api/v1/nodes", declared | record)
             self.nodes.append(node)
+
+    async def keep_mixed(self, kind: Kind) -> None:
+        """Register a volunteer's node that never serves. Otherwise each case's volunteer causes two reloads."""
+        node = await self.lab.add(kind, name="absent")
+        await self.lab.fault(node.id, "refuse")
+        await self.register([node], intent="drain", **volunteered(node.id))
 
     @asynccontextmanager
     async def case(self) -> AsyncIterator[Site]:
@@ -102,9 +117,11 @@ class Site:
         async def remove(name: str) -> None:
             await self.gateway.api("DELETE", f"/api/v1/nodes/{name}?now=true&wait=60")
             # The node keeps its name in the lab, so that no later one inherits what the gateway remembers of it.
-            await self.lab.fault(name, "refuse")
+            if name in ids(self.lab.nodes):
+                await self.lab.fault(name, "refuse")
 
-        await asyncio.gather(*map(remove, ids(self.nodes)))
+        if self.gateway.alive:
+            await asyncio.gather(*map(remove, ids(self.nodes)))
 
 
 @asynccontextmanager

@@ -5,10 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from typing import Any
-
-from aiohttp import ClientSession, TCPConnector
 
 from nodegate.lab.http1 import Request
 from nodegate.lab.lab import Lab
@@ -17,8 +14,10 @@ from nodegate.lab.rebased.checkpoints import VALIDATOR
 from nodegate.lab.rebased.node import METHODS
 from nodegate.lab.server import NodeServer
 from nodegate.model import Instant, Seconds
+from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, ids, quick_lab
 from support.nodes.iota_wallet import Wallet
+from support.site import Client, Site
 
 WALLET = Wallet(bytes(32))
 RECIPIENT = "0x" + "5e" * 32
@@ -26,14 +25,12 @@ UNKNOWN = "1" * 32
 CHANGES = {"showEffects": True, "showInput": True, "showBalanceChanges": True, "showObjectChanges": True}
 EFFECTS = {"showEffects": True, "showInput": True}
 KEPT = 200
+UNCACHED = rpc("iota_getChainIdentifier")
+"""A read that shows a client's sticky node."""
 VOLUNTEER_ARCHIVE = (
     'labels = { volunteer = "anna", probation = "passed" }\noptions = { features = "history" }\n'
 )
 """Lines for a node's table."""
-
-
-def rpc(method: str, *params: object) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
 
 
 def history(
@@ -94,32 +91,11 @@ def intercept(node: NodeServer, reply: Callable[[Any], Any]) -> None:
     node.simulated.dispatch = changed
 
 
-@dataclass
-class Client:
-    session: ClientSession
-    url: str
-    node: str = ""
-    """That of the last response."""
-
-    async def send(self, body: Any) -> Any:
-        async with self.session.post(self.url, json=body) as response:
-            self.node = response.headers.get("X-Nodegate-Node", "")
-            return await response.json(content_type=None)
-
-
 @asynccontextmanager
 async def clients_of(gateway: Gateway, nodes: Sequence[NodeServer]) -> AsyncIterator[list[Client]]:
-    """One for each node, which is its own."""
+    """`Site.clients_of` for a test that has started its own gateway."""
     async with AsyncExitStack() as stack:
-        found: dict[str, Client] = {}
-        for number in range(2, 250):
-            session = ClientSession(connector=TCPConnector(local_addr=(f"127.0.9.{number}", 0)))
-            client = Client(await stack.enter_async_context(session), gateway.url)
-            await client.send(rpc("iota_getChainIdentifier"))
-            found.setdefault(client.node, client)
-            if found.keys() >= set(ids(nodes)):
-                break
-        yield [found[node.id] for node in nodes]
+        yield await Site(Lab(), gateway, stack).clients_of(nodes, UNCACHED)
 
 
 def still_lab() -> Lab:
