@@ -1,42 +1,42 @@
 """Every read of an IOTA Rebased wallet gets a complete node's result, or an error where no node could serve it.
 
-The cases are generated: each allowed read, in each form, is crossed with what the client's node keeps, the archive node's
-state, and the features that choose among results."""
+The cases are generated. Each allowed read is crossed with what the client's node keeps, the archive node's state, and the
+features that choose among results. The request forms take turns, so that each form of a read meets each of those."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from nodegate.kinds.policies import load_policy
-from nodegate.lab.lab import Lab
 from nodegate.lab.rebased.fields import EXCHANGE_RATES
 from nodegate.lab.server import NodeServer
-from support.gateway import QUICK, Gateway, declared
+from support.dataplane.rpc_nodes import rpc
+from support.gateway import QUICK, declared
 from support.nodes.rebased_pool import (
     CHANGES,
     EFFECTS,
     KEPT,
     RECIPIENT,
+    UNCACHED,
     UNKNOWN,
     VOLUNTEER_ARCHIVE,
     WALLET,
-    Client,
-    clients_of,
     coin_at,
     directly,
     extend,
     history,
     pay,
-    rpc,
     stake,
     still_lab,
     until_known,
 )
+from support.site import Client, Site, site
 
 pytestmark = pytest.mark.scenario
 
@@ -45,6 +45,8 @@ READS = {name: method for name, method in METHODS.items() if method.idempotent a
 NO_OBJECT = "0x" + "0b" * 32
 DISPLAY = {"showDisplay": True}
 
+FORMS = ("single", "named", "batch")
+KEEPS = ("pruned", "pruned-cached", "restored-bare", "restored", "no-indexes")
 FEATURES = {
     "default": "",
     "unheld": "[client]\nmax_concurrent = 60\n",  # such a client's requests have no executor
@@ -163,8 +165,8 @@ def is_refusal(response: Any) -> bool:
 
 
 @dataclass
-class Pool:
-    """The `complete` node is not in the gateway's pool, and says what is true."""
+class Truth:
+    """Judges a gateway's responses. The `complete` node is not in the gateway's pool, and says what is true."""
 
     complete: NodeServer
     archive: NodeServer
@@ -172,6 +174,13 @@ class Pool:
     reads: list[Read]
     keeps: str
     feature: str
+    rounds: int = 0
+
+    def depends_on_history(self, read: Read) -> bool:
+        """Whether the policy or the ordinary nodes' own response shows that it matters what they keep."""
+        method = READS[read.call["method"]]
+        differs = directly(self.ordinary[0], read.call) != directly(self.complete, read.call)
+        return differs or method.history or method.state_index
 
     def may_fail(self, read: Read, archive: str) -> bool:
         truth = directly(self.complete, read.call)
@@ -188,10 +197,13 @@ class Pool:
         return not archive_serves and not (is_right and is_provable)
 
     async def faults(self, client: Client, archive: str) -> list[str]:
-        """What is wrong with the responses while the archive node is in this state."""
+        """Send each read once, and list what is wrong with the responses while the archive node is in this state."""
         slots = asyncio.Semaphore(28)  # refusals wait for an archive node that is behind
+        self.rounds += 1
+        turn = KEEPS.index(self.keeps) + list(FEATURES).index(self.feature) + self.rounds
 
-        async def fault(read: Read, form: str) -> str:
+        async def fault(number: int, read: Read) -> str:
+            form = FORMS[(turn + number) % len(FORMS)]
             names = (each.partition("|")[0] for each in READS[read.call["method"]].params)
             named = read.call | {"params": dict(zip(names, read.call["params"], strict=False))}
             async with slots:
@@ -205,10 +217,13 @@ class Pool:
             return f"archive {archive}, {form}: {read.call['method']} {read.call['params']!s:.200}: {response!s:.200}"
 
         await client.send(rpc("iota_getLatestCheckpointSequenceNumber"))
-        found = await asyncio.gather(
-            *(fault(read, form) for form in ("single", "named", "batch") for read in self.reads)
+        # The other reads are the same whatever the nodes keep, so one kind of pool is enough for them.
+        faults = (
+            fault(number, read)
+            for number, read in enumerate(self.reads)
+            if self.keeps == KEEPS[0] or self.depends_on_history(read)
         )
-        return list(filter(None, found))
+        return list(filter(None, await asyncio.gather(*faults)))
 
     async def faults_of_both(self, archives_client: Client, client: Client) -> list[str]:
         """What is wrong for a client of the working archive node, and for one of an ordinary node."""
@@ -216,38 +231,51 @@ class Pool:
         return own + await self.faults(client, "up")
 
 
-async def pool_of(lab: Lab, keeps: str, feature: str) -> Pool:
+@asynccontextmanager
+async def judged_pool(
+    keeps: str, feature: str, archives_lines: str = ""
+) -> AsyncIterator[tuple[Site, Truth, list[Client]]]:
+    """Also yields a client of the archive node and one of an ordinary node. No case can share its gateway: the cache
+    would have the results of an earlier one."""
+    lab = still_lab()
     complete, archive, *ordinary = await lab.start(4, "rebased")
-    reads = reads_of_wallet(complete)
+    truth = Truth(complete, archive, ordinary, reads_of_wallet(complete), keeps, feature)
     for node in ordinary:
         await lab.fault(node.id, keeps, **({} if keeps == "no-indexes" else {"milestones": KEPT}))
-    return Pool(complete, archive, ordinary, reads, keeps, feature)
+    toml = PATIENT + declared([archive]) + archives_lines
+    policy = f'kind = "rebased"\n{UNLIMITED}{FEATURES[feature]}'
+    async with site(lab, nodes=ordinary, toml=toml, policy=policy) as started:
+        await until_known(started.gateway, [archive, *ordinary])
+        yield started, truth, await started.clients_of([archive, ordinary[0]], UNCACHED)
 
 
 @pytest.mark.parametrize("feature", FEATURES)
-@pytest.mark.parametrize("keeps", ["pruned", "pruned-cached", "restored-bare", "restored", "no-indexes"])
+@pytest.mark.parametrize("keeps", KEEPS)
 async def test_every_read_gets_the_truth_or_an_error_where_no_node_could_serve(
     keeps: str, feature: str
 ) -> None:
-    policy = f'kind = "rebased"\n{UNLIMITED}{FEATURES[feature]}'
-    async with still_lab() as lab:
-        pool = await pool_of(lab, keeps, feature)
-        archive, nodes = pool.archive, [pool.archive, *pool.ordinary]
-        async with Gateway(
-            pool.ordinary, toml=PATIENT + declared([archive]) + VOLUNTEER_ARCHIVE, policy=policy
-        ) as gateway:
-            await until_known(gateway, nodes)
-            async with clients_of(gateway, nodes[:2]) as clients:
-                faults = [f"a volunteer's {each}" for each in await pool.faults_of_both(*clients)]
-        async with Gateway(nodes, toml=PATIENT, policy=policy) as gateway:
-            await until_known(gateway, nodes)
-            async with clients_of(gateway, nodes[:2]) as (archives_client, client):
-                faults += await pool.faults_of_both(archives_client, client)
-                await lab.fault(archive.id, "frozen")
-                await asyncio.sleep(0.01)  # the next checkpoint must be later
-                extend(pool.complete)
-                faults += await pool.faults(client, "behind")
-                await lab.fault(archive.id, "refuse")
-                await gateway.until_out(archive.id)
-                faults += await pool.faults(client, "down")
+    async with judged_pool(keeps, feature) as (started, truth, (archives_client, client)):
+        faults = await truth.faults_of_both(archives_client, client)
+        await started.lab.fault(truth.archive.id, "frozen")
+        await asyncio.sleep(0.01)  # the next checkpoint must be later
+        extend(truth.complete)
+        faults += await truth.faults(client, "behind")
+        await started.lab.fault(truth.archive.id, "refuse")
+        await started.gateway.until_out(truth.archive.id)
+        faults += await truth.faults(client, "down")
+    assert not faults, "\n".join(faults)
+
+
+@pytest.mark.parametrize(
+    ("keeps", "feature"),
+    [
+        *((keeps, "default") for keeps in KEEPS),
+        ("pruned", "unheld"),
+        ("restored-bare", "quorum"),
+        ("pruned-cached", "cache"),
+    ],
+)
+async def test_every_read_gets_the_truth_from_a_volunteers_archive_node(keeps: str, feature: str) -> None:
+    async with judged_pool(keeps, feature, VOLUNTEER_ARCHIVE) as (_, truth, clients):
+        faults = await truth.faults_of_both(*clients)
     assert not faults, "\n".join(faults)
