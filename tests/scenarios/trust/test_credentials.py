@@ -19,12 +19,13 @@ TENANT = {"X-Tenant": "letmein"}
 
 async def test_a_request_with_credentials_goes_to_own_nodes_in_every_form() -> None:
     async with mixed_pool() as pool:
+        await pool.keep_few_clients()
         for name, body in FORMS.items():
             for headers in (LOGIN, TENANT):
-                assert await pool.served(headers, body) == len(CLIENTS), name
+                assert await pool.served(headers, body) == len(pool.clients), name
                 assert pool.seen == ({True}, set()), name
-                assert sum(len(node.seen) for node in pool.own) >= len(CLIENTS), name
-        for client in CLIENTS:
+                assert sum(len(node.seen) for node in pool.own) >= len(pool.clients), name
+        for client in pool.clients:
             headers = {**CLIENT, **LOGIN, "X-Forwarded-For": client}
             async with pool.session.ws_connect(pool.gateway.url, headers=headers) as socket:
                 await socket.send_json(NONCE)
@@ -35,6 +36,7 @@ async def test_a_request_with_credentials_goes_to_own_nodes_in_every_form() -> N
 @pytest.mark.parametrize("toml", ["", 'policy = "off"\n'])
 async def test_a_volunteer_gets_one_pseudonym_for_each_client_and_no_address(toml: str) -> None:
     async with mixed_pool(toml=toml) as pool:
+        await pool.keep_few_clients()
         for body in FORMS.values():
             await pool.served({"True-Client-IP": "192.0.2.99", "Forwarded": "for=192.0.2.99"}, body)
         for name in (
@@ -46,7 +48,7 @@ async def test_a_volunteer_gets_one_pseudonym_for_each_client_and_no_address(tom
         ):
             await pool.served({name: "192.0.2.99"})
         # Without a policy, all clients behind a proxy count as one.
-        assert (0 if toml else 1) < len(pool.volunteer.addresses) <= len(CLIENTS)
+        assert (0 if toml else 1) < len(pool.volunteer.addresses) <= len(pool.clients)
         assert all(each.startswith("2001:db8:") for each in pool.volunteer.addresses), (
             pool.volunteer.addresses
         )
@@ -83,15 +85,14 @@ async def test_no_failover_takes_credentials_to_a_third_party(kind: str, toml: s
         await pool.served(headers, *request_)
         assert not any(pool.volunteer.seen)
 
-        for server in pool.servers[:2]:
-            await server.close()
+        await pool.stop_own_nodes()
 
         async def is_served_by_the_volunteer() -> bool:
             count = await pool.served(headers, *request_)
             assert not any(pool.volunteer.seen)
             return count == len(CLIENTS)
 
-        await until(is_served_by_the_volunteer)
+        await until(is_served_by_the_volunteer, every=0.2)
 
 
 async def test_credentials_reach_neither_a_standby_nor_a_node_that_has_become_a_third_party() -> None:
@@ -102,5 +103,5 @@ async def test_credentials_reach_neither_a_standby_nor_a_node_that_has_become_a_
         async def is_served_without_them() -> bool:
             return await pool.served(LOGIN) == len(CLIENTS) and not pool.own[1].seen
 
-        await until(is_served_without_them)
+        await until(is_served_without_them, every=2)
         assert not any(pool.own[0].seen + pool.volunteer.seen)

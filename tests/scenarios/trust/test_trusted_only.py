@@ -43,7 +43,7 @@ async def stored_key(pool: Pool, *options: str) -> dict[str, str]:
 
 async def served_over_websockets(pool: Pool, headers: dict[str, str]) -> int:
     count = 0
-    for client in CLIENTS:
+    for client in pool.clients:
         sent = {**CLIENT, **headers, "X-Forwarded-For": client}
         async with pool.session.ws_connect(pool.gateway.url, headers=sent) as socket:
             await socket.send_json(NONCE)
@@ -51,27 +51,23 @@ async def served_over_websockets(pool: Pool, headers: dict[str, str]) -> int:
     return count
 
 
-async def stop_own_nodes(pool: Pool) -> None:
-    for server in pool.servers[:2]:
-        await server.close()
-
-
 @pytest.mark.parametrize("source", ["method", "plan"])
 async def test_no_form_of_a_call_reaches_a_volunteer(source: str) -> None:
     async with mixed_pool(policy=evm_policy(by_method=source == "method")) as pool:
+        await pool.keep_few_clients()
         headers = {}
         if source == "plan":
             assert (await pool.gateway.cli("plans", "add", "exchanges", "--trusted-only")).code == 0
             headers = await stored_key(pool, "--plan", "exchanges")
-        for expected in (len(CLIENTS), 0):
+        for expected in (len(pool.clients), 0):
             for name, body in ALL_FORMS.items():
                 assert await pool.served(headers, body) == expected, name
                 assert not pool.volunteer.seen, name
             assert await served_over_websockets(pool, headers) == expected
             assert not pool.volunteer.seen
             assert not pool.volunteer.transactions
-            await stop_own_nodes(pool)
-        assert await pool.served({}, rpc("eth_gasPrice")) == len(CLIENTS)
+            await pool.stop_own_nodes()
+        assert await pool.served({}, rpc("eth_gasPrice")) == len(pool.clients)
 
 
 @pytest.mark.parametrize(
@@ -90,18 +86,19 @@ async def test_neither_a_retry_nor_the_cache_gives_a_volunteers_response(kind: s
         assert await pool.served(KEY, *request_) == len(CLIENTS)
         assert not pool.volunteer.seen
 
-        await stop_own_nodes(pool)
+        await pool.stop_own_nodes()
 
         async def others_are_served() -> bool:
             return await pool.served({}, *request_) == len(CLIENTS)
 
-        await until(others_are_served)
+        await until(others_are_served, every=0.2)
         assert await pool.served(KEY, *request_) == 0
         assert not pool.volunteer.seen
 
 
 async def test_it_holds_without_the_relay() -> None:
     async with mixed_pool(policy=evm_policy(by_method=True)) as pool:
+        await pool.keep_few_clients()
         await cut_off_relay(pool.gateway)
         for name in ("call", "cacheable", "finalized", "held", "batch"):
             assert await pool.served({}, FORMS[name]), name

@@ -12,9 +12,11 @@ import aiohttp
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from support import new_address
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
 from support.gateway import QUICK, Gateway, ids, quick_lab
 from support.nodes.volunteer import CLIENT, Volunteer
+from support.site import MAX_CANDIDATES
 
 CLIENTS = [f"192.0.2.{number}" for number in range(1, 21)]
 SETTINGS = '[gateway]\ntrusted_proxies = ["127.0.0.1"]\n' + QUICK + 'credential_headers = ["X-Tenant"]\n'
@@ -64,13 +66,31 @@ class Pool:
     own: list[Recorder]
     volunteer: Recorder
     servers: list[RawTestServer]
+    clients: list[str] = field(default_factory=lambda: CLIENTS)
+
+    async def keep_few_clients(self) -> None:
+        """Keep three of the volunteer's clients, and one of an own node, for a test with many requests."""
+        volunteers, others = [], []
+        for _ in range(MAX_CANDIDATES):
+            self.clients = [new_address(10)]
+            assert await self.served({}, rpc("net_peerCount"))
+            (volunteers if self.volunteer.seen else others).extend(self.clients)
+            if len(volunteers) >= 3 and others:
+                self.clients = volunteers[:3] + others[:1]
+                self.volunteer.addresses.clear()
+                return
+        raise AssertionError(f"the volunteer has {len(volunteers)} clients, and the own nodes {len(others)}")
+
+    async def stop_own_nodes(self) -> None:
+        for server in self.servers[:2]:
+            await server.close()
 
     async def served(self, headers: Mapping[str, str], body: Any = NONCE, path: str = "/") -> int:
         """Forget what the nodes have seen, send a request from each client, and count the successes."""
         for node in (*self.own, self.volunteer):
             node.seen.clear()
         count = 0
-        for client in CLIENTS:
+        for client in self.clients:
             sent = {**CLIENT, **headers, "X-Forwarded-For": client}
             verb = "POST" if body else "GET"
             async with self.session.request(verb, self.gateway.url + path, json=body, headers=sent) as reply:
