@@ -6,21 +6,27 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
+from itertools import count
 from typing import Any
 
 import aiohttp
 import pytest
 
 from nodegate.kinds.protobuf import framed
-from support import TEST_TIMEOUT, until
+from support import TEST_TIMEOUT, new_address, until
 from support.daemon.relay_outage import cut_off_relay
-from support.gateway import QUICK, Gateway, declared, ids
+from support.gateway import QUICK, Gateway, ids
 from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, ExecutingNode, PruningNode, executed, grpc
+from support.sharing import ON_FILE_LOOP, per_file
+from support.site import MAX_CANDIDATES, Site, site, volunteered
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
 
-SETTINGS = '[gateway]\ntrusted_proxies = ["127.0.0.1"]\n' + QUICK + 'checks = "none"\nmax_stall = 3600\n'
-VOLUNTEER = 'weight = 256\nlabels = { volunteer = "eve", probation = "passed" }\n'
+SETTINGS = (
+    '[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
+    + QUICK
+    + 'checks = "none"\nmax_stall = 3600\nkind = "rebased-grpc"\n'
+)
 UNKNOWN = bytes(32)
 
 
@@ -93,36 +99,52 @@ class Client:
         return {"timeout": TEST_TIMEOUT, "metadata": [("x-forwarded-for", self.address)]}
 
 
+_numbers = count(1)
+
+
+@per_file
+async def shipped() -> AsyncIterator[Site]:
+    async with site(toml=SETTINGS) as started:
+        yield started
+
+
+@per_file
+async def unpreferring() -> AsyncIterator[Site]:
+    """Its volunteers get executions."""
+    anywhere = 'kind = "rebased-grpc"\n[methods.execute]\nprefer_trusted = false\n'
+    async with site(toml=SETTINGS, policy=anywhere) as started:
+        await started.keep_mixed("rebased-grpc")
+        yield started
+
+
 @asynccontextmanager
-async def pool(
-    nodes: Sequence[ExecutingNode], last: str = "", policy: str | None = None
-) -> AsyncIterator[Any]:
-    """Yield the gateway, and a function that finds a new client of a node. `last` has further settings of the last node."""
+async def pool(shared: Site, nodes: Sequence[ExecutingNode]) -> AsyncIterator[Any]:
+    """Serve these nodes under new names. Yield the gateway, and a function that finds a new client of a node."""
     with ExitStack() as stack:
-        for node in nodes:
-            stack.enter_context(node)
-        async with (
-            Gateway(toml=SETTINGS + declared(nodes) + last, policy=policy) as gateway,
-            grpc.aio.insecure_channel(gateway.listen) as channel,
-        ):
-            await gateway.until_serving(*ids(nodes))
-            clients = (Client(channel, f"192.0.2.{number}") for number in range(1, 250))
+        async with shared.case() as case, grpc.aio.insecure_channel(shared.gateway.listen) as channel:
+            for node in nodes:
+                is_volunteers = node.id == "volunteer"
+                node.id += f"-{next(_numbers)}"
+                stack.enter_context(node)
+                await case.register([node], **(volunteered(node.id) if is_volunteers else {}))
+            await case.gateway.until_serving(*ids(nodes))
 
             async def client_of(node: ExecutingNode) -> Client:
-                while await (client := next(clients)).node() != node.id:
-                    pass
-                return client
+                for _ in range(MAX_CANDIDATES):
+                    if await (client := Client(channel, new_address(10))).node() == node.id:
+                        return client
+                raise AssertionError(f"no client reaches {node.id}")
 
-            yield gateway, client_of
+            yield case.gateway, client_of
 
 
-async def test_a_lookup_goes_on_to_the_node_that_is_ahead_or_has_just_executed_it() -> None:
+async def test_a_lookup_goes_on_to_the_node_that_is_ahead_or_has_just_executed_it(shipped: Site) -> None:
     own, lagging, ahead = nodes = (
         ExecutingNode("own", behind=3),
         ExecutingNode("lagging", behind=5),
         ExecutingNode("ahead"),
     )
-    async with pool(nodes) as (_, client_of):
+    async with pool(shipped, nodes) as (_, client_of):
         knows(own, b"only here")
         knows(ahead, b"new")
         assert await (await client_of(own)).find(digest_of(b"new"), digest_of(b"only here"), UNKNOWN) == [
@@ -138,7 +160,7 @@ async def test_a_lookup_goes_on_to_the_node_that_is_ahead_or_has_just_executed_i
 async def test_polling_costs_no_further_lookup_among_level_nodes_and_a_repeat_is_free() -> None:
     own, other = nodes = ExecutingNode("own"), ExecutingNode("other")
     three_calls = 'kind = "rebased-grpc"\n[methods.ledger]\nrate = "3/1m"\n'
-    async with pool(nodes, policy=three_calls) as (_, client_of):
+    async with site(toml=SETTINGS, policy=three_calls) as limited, pool(limited, nodes) as (_, client_of):
         client = await client_of(own)
         assert await client.find(UNKNOWN) == [False]
         assert (own.calls, other.calls) == (["lookup"], [])
@@ -147,9 +169,11 @@ async def test_polling_costs_no_further_lookup_among_level_nodes_and_a_repeat_is
         assert [await client.find(digest_of(b"new")) for _ in range(2)] == [[True], [True]]
 
 
-async def test_a_transaction_that_was_just_sent_can_be_polled_while_the_archive_is_down() -> None:
+async def test_a_transaction_that_was_just_sent_can_be_polled_while_the_archive_is_down(
+    shipped: Site,
+) -> None:
     pruned, archive = nodes = ExecutingNode("pruned", lowest=90_000), ExecutingNode("archive")
-    async with pool(nodes) as (gateway, client_of):
+    async with pool(shipped, nodes) as (gateway, client_of):
         client = await client_of(pruned)
         knows(archive, b"old")
         await until(lambda: _finds(client, digest_of(b"old")), what="the archive is known")
@@ -168,10 +192,12 @@ async def until_ranked(gateway: Gateway, *pruned: PruningNode, archive: PruningN
     await gateway.until_history(archive.id)
 
 
-async def test_a_checkpoint_whose_objects_are_pruned_comes_from_the_archive_or_is_unavailable() -> None:
+async def test_a_checkpoint_whose_objects_are_pruned_comes_from_the_archive_or_is_unavailable(
+    shipped: Site,
+) -> None:
     pruned = PruningNode("pruned", lowest=10_000, lowest_objects=90_000)
     archive = PruningNode("archive")
-    async with pool([pruned, archive]) as (gateway, client_of), aiohttp.ClientSession() as session:
+    async with pool(shipped, [pruned, archive]) as (gateway, client_of), aiohttp.ClientSession() as session:
         await until_ranked(gateway, pruned, archive=archive)
         client = await client_of(pruned)
         assert await client.checkpoints("GetCheckpoint", sequence_number=80_000) == [80_000]
@@ -206,13 +232,13 @@ async def test_a_checkpoint_whose_objects_are_pruned_comes_from_the_archive_or_i
             await client.stream(80_000, 80_001)
 
 
-async def test_the_node_with_the_most_objects_need_not_have_the_most_checkpoints() -> None:
+async def test_the_node_with_the_most_objects_need_not_have_the_most_checkpoints(shipped: Site) -> None:
     longest, _, short = nodes = (
         PruningNode("longest", lowest_objects=90_000),
         PruningNode("objects", lowest=50_000, lowest_objects=50_000),
         PruningNode("short", lowest=70_000, lowest_objects=95_000),
     )
-    async with pool(nodes) as (gateway, client_of):
+    async with pool(shipped, nodes) as (gateway, client_of):
         await until_ranked(gateway, *nodes, archive=longest)
         for client in (await client_of(longest), await client_of(short)):
             assert await client.checkpoints("GetCheckpoint", sequence_number=80_000) == [80_000]
@@ -227,9 +253,9 @@ def undate(node: ExecutingNode, transaction: bytes) -> None:
     node.known[digest_of(transaction)] = found
 
 
-async def test_a_transaction_without_its_checkpoint_is_served_only_if_it_is_new() -> None:
+async def test_a_transaction_without_its_checkpoint_is_served_only_if_it_is_new(shipped: Site) -> None:
     pruned, archive = nodes = PruningNode("pruned", lowest=90_000), PruningNode("archive")
-    async with pool(nodes) as (gateway, client_of):
+    async with pool(shipped, nodes) as (gateway, client_of):
         await until_ranked(gateway, pruned, archive=archive)
         client = await client_of(pruned)
         knows(archive, b"old")
@@ -249,28 +275,29 @@ async def test_a_transaction_without_its_checkpoint_is_served_only_if_it_is_new(
 
 
 @pytest.mark.parametrize("size", [1, 2])
-async def test_a_lookup_waits_only_for_a_transaction_that_was_just_executed(size: int) -> None:
+async def test_a_lookup_waits_only_for_a_transaction_that_was_just_executed(shipped: Site, size: int) -> None:
     nodes = [ExecutingNode(f"node-{number}") for number in range(size)]
-    async with pool(nodes) as (_, client_of):
+    paid, lost = b"paid to %d" % size, b"lost by %d" % size  # the relay remembers executions
+    async with pool(shipped, nodes) as (_, client_of):
         own = nodes[0]
         client = await client_of(own)
-        await client.execute(b"paid", b"lost")
+        await client.execute(paid, lost)
         own.known.clear()
         own.calls.clear()
         assert await client.find(UNKNOWN) == [False]
         assert own.calls == ["lookup"]
-        asyncio.get_running_loop().call_later(0.7, knows, own, b"paid")
-        assert await client.find(digest_of(b"paid"), UNKNOWN) == [True, False]
-        assert await client.find(digest_of(b"lost")) == [False]
+        asyncio.get_running_loop().call_later(0.7, knows, own, paid)
+        assert await client.find(digest_of(paid), UNKNOWN) == [True, False]
+        assert await client.find(digest_of(lost)) == [False]
 
 
 async def _finds(client: Client, digest: bytes) -> bool:
     return await client.find(digest) == [True]
 
 
-async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients() -> None:
+async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients(shipped: Site) -> None:
     own, hung = nodes = ExecutingNode("own", behind=1), ExecutingNode("hung")
-    async with pool(nodes) as (_, client_of):
+    async with pool(shipped, nodes) as (_, client_of):
         client = await client_of(own)
         hung.hangs = True
         assert [await client.find(UNKNOWN) for _ in range(3)] == [[False]] * 3
@@ -279,7 +306,7 @@ async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients() -> None:
 
 async def test_calls_bypass_a_relay_that_is_down() -> None:
     nodes = ExecutingNode("a"), ExecutingNode("b")
-    async with pool(nodes) as (gateway, client_of):
+    async with site(toml=SETTINGS) as started, pool(started, nodes) as (gateway, client_of):
         client = await client_of(nodes[0])
         await cut_off_relay(gateway)
         await client.execute(b"tx", bytes(100_000))
@@ -289,7 +316,7 @@ async def test_calls_bypass_a_relay_that_is_down() -> None:
 
 async def test_a_volunteer_draws_no_other_nodes_clients() -> None:
     own, volunteer = nodes = ExecutingNode("own", behind=3), ExecutingNode("volunteer")
-    async with pool(nodes, VOLUNTEER) as (_, client_of):
+    async with site(toml=SETTINGS) as started, pool(started, nodes) as (_, client_of):
         knows(volunteer, b"invented")
         assert await (await client_of(volunteer)).find(digest_of(b"invented")) == [True]
         assert await (await client_of(own)).find(digest_of(b"invented")) == [False]
@@ -311,10 +338,11 @@ def other_transaction(result: Any) -> None:
     ("lie", "size"),
     [(other_effects, 10), (other_coin, 10), (other_transaction, 10), (other_effects, 120_000)],
 )
-async def test_a_volunteer_that_lies_about_an_execution_is_suspended(lie: Any, size: int) -> None:
+async def test_a_volunteer_that_lies_about_an_execution_is_suspended(
+    unpreferring: Site, lie: Any, size: int
+) -> None:
     own, volunteer = nodes = ExecutingNode("own"), ExecutingNode("volunteer")
-    anywhere = 'kind = "rebased-grpc"\n[methods.execute]\nprefer_trusted = false\n'
-    async with pool(nodes, VOLUNTEER, anywhere) as (gateway, client_of):
+    async with pool(unpreferring, nodes) as (gateway, client_of):
         client = await client_of(volunteer)
         knows(own, b"honest", b"x" * size)
         await client.execute(b"honest")
