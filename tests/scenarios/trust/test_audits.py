@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
@@ -15,17 +14,20 @@ from aiohttp.test_utils import RawTestServer
 
 from nodegate.model import Seconds
 from support import until
-from support.gateway import ROUND_ROBIN, Gateway, declared, quick_lab
+from support.dataplane.rpc_nodes import rpc
+from support.gateway import POLL_INTERVAL, Gateway, declared, quick_lab
 from support.nodes.volunteer import CLIENT, Volunteer
+from support.site import SELDOM_PROBED, Client, Site, site
 
-WITHOUT_CACHE = "[cache]\nenabled = false\n" + ROUND_ROBIN
+WITHOUT_CACHE = "[cache]\nenabled = false\n" + SELDOM_PROBED
 KEPT_BLOCKS = 500
 
 
 @asynccontextmanager
-async def pool(kind: Any, *, is_own_pruned: bool = False) -> AsyncIterator[tuple[Gateway, Volunteer]]:
+async def pool(kind: Any, *, is_own_pruned: bool = False) -> AsyncIterator[tuple[Site, Volunteer]]:
     """An own node, Ann's honest one, and two of Eve's. Beside a pruned own node, Bob has an honest one too."""
-    async with quick_lab(interval=Seconds(2)) as lab, aiohttp.ClientSession() as session:
+    lab = quick_lab(interval=Seconds(2))
+    async with aiohttp.ClientSession() as session:
         own, honest, sibling, hidden = [
             await lab.add(kind=kind, name=name) for name in ("own", "ann-1", "eve-2", "hidden")
         ]
@@ -40,32 +42,36 @@ async def pool(kind: Any, *, is_own_pruned: bool = False) -> AsyncIterator[tuple
             for node in volunteers:
                 toml += declared([node]) + 'ownership = "third-party"\n'
                 toml += f'labels = {{ volunteer = "{node.id[:3]}", probation = "passed" }}\n'
-            async with Gateway([own], toml=toml, trusted=True) as gateway:
-                await gateway.until_serving("own", *(node.id for node in volunteers))
-                yield gateway, liar
+            async with site(lab, nodes=[own], toml=toml, trusted=True) as started:
+                await started.gateway.until_serving("own", *(node.id for node in volunteers))
+                yield started, liar
 
 
 async def audits(gateway: Gateway) -> dict[str, float]:
-    headers = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
-    async with aiohttp.request("GET", f"http://{gateway.admin}/metrics", headers=headers) as response:
-        found = re.findall(r'nodegate_audits_total\{outcome="(\w+)".* (\S+)', await response.text())
+    found = re.findall(r'nodegate_audits_total\{outcome="(\w+)".* (\S+)', await gateway.metrics())
     return {outcome: float(count) for outcome, count in found}
 
 
-async def call_until(outcome: str, gateway: Gateway, path: str, body: Any, encoding: str = "gzip") -> None:
-    async with aiohttp.ClientSession(gateway.url, headers={**CLIENT, "Accept-Encoding": encoding}) as session:
+async def call_until(outcome: str, started: Site, path: str, body: Any, encoding: str = "gzip") -> None:
+    """Repeat a request as a client of the liar, until an audit has this outcome."""
 
-        async def call() -> None:
-            for _ in range(10):
-                async with session.request("POST" if body else "GET", path, json=body) as response:
-                    assert response.status == 200
-                    assert "error" not in await response.json()
+    async def call(client: Client) -> bool:
+        response = await client.request("POST" if body else "GET", path, json=body)
+        assert response.status == 200
+        assert "error" not in response.json
+        return client.node == "eve-1"
 
-        async def has_outcome() -> bool:
-            await asyncio.gather(*(call() for _ in range(4)))
-            return outcome in await audits(gateway)
+    async def liars_client() -> Client | None:
+        candidate = started.client(**CLIENT, **{"Accept-Encoding": encoding})
+        return candidate if await call(candidate) else None
 
-        await until(has_outcome, what=f"an audit ends as {outcome}")
+    async def has_outcome() -> bool:
+        for _ in range(10):
+            await call(client)
+        return outcome in await audits(started.gateway)
+
+    client = await until(liars_client, every=0)
+    await until(has_outcome, what=f"an audit ends as {outcome}", every=POLL_INTERVAL)
 
 
 async def until_suspended(gateway: Gateway) -> None:
@@ -74,25 +80,22 @@ async def until_suspended(gateway: Gateway) -> None:
     assert (await gateway.nodes())["ann-1"]["intent"] == "serve"
 
 
-def rpc(method: str, *params: object, id: int = 1) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": id, "method": method, "params": params}
-
-
 async def test_a_lie_in_a_large_batch_suspends_all_nodes_of_its_owner_until_the_operator_lifts_that() -> None:
-    async with pool("evm") as (gateway, liar):
+    async with pool("evm") as (started, liar):
+        gateway = started.gateway
         height = (await gateway.nodes())["own"]["height"]
-        batch = [rpc("eth_getBlockByNumber", hex(height - 5 - n), True, id=n) for n in range(8)]
-        await call_until("confirmed", gateway, "/", batch)
+        batch = [rpc("eth_getBlockByNumber", hex(height - 5 - n), True, call_id=n) for n in range(8)]
+        await call_until("confirmed", started, "/", batch)
         assert "lie" not in await audits(gateway)
 
         liar.falsify = lambda text: re.sub(r'"value": ?"\w+"', " " * 20_000 + '"value":"0xbad"', text)
-        await call_until("lie", gateway, "/", batch, encoding="identity")
+        await call_until("lie", started, "/", batch, encoding="identity")
         await until_suspended(gateway)
 
         async def has_alert() -> bool:
             return "its owner eve is suspended" in json.dumps(await gateway.api("GET", "/api/v1/alerts"))
 
-        await until(has_alert, what="the operator is alerted")
+        await until(has_alert, what="the operator is alerted", every=POLL_INTERVAL)
         await gateway.restart()
         await until_suspended(gateway)
         shown = " ".join((await gateway.cli("nodes", "show", "eve-2")).out.split())
@@ -108,16 +111,17 @@ async def test_a_lie_in_a_large_batch_suspends_all_nodes_of_its_owner_until_the_
     ("kind", "field"), [("rebased", "timestampMs"), ("hornet", "timestamp"), ("iri", "balances")]
 )
 async def test_a_compressed_lie_of_an_iota_node_is_caught(kind: str, field: str) -> None:
-    async with pool(kind) as (gateway, liar):
+    async with pool(kind) as (started, liar):
+        gateway = started.gateway
         height = (await gateway.nodes())["own"]["height"] - 5
         path, body = {
             "rebased": ("/", rpc("iota_getCheckpoint", str(height))),
             "hornet": (f"/api/core/v2/milestones/by-index/{height}", None),
             "iri": ("/", {"command": "getBalances", "addresses": ["A" * 81] * 500, "threshold": 100}),
         }[kind]
-        await call_until("confirmed", gateway, path, body)
+        await call_until("confirmed", started, path, body)
         liar.falsify = lambda text: re.sub(rf'("{field}":\D*)', r"\g<1>7", text)
-        await call_until("lie", gateway, path, body)
+        await call_until("lie", started, path, body)
         await until_suspended(gateway)
         evidence = (await gateway.api("GET", "/api/v1/nodes/eve-1"))["suspension"]
         assert evidence["difference"].startswith(f"result.{field}")
@@ -125,13 +129,14 @@ async def test_a_compressed_lie_of_an_iota_node_is_caught(kind: str, field: str)
 
 
 async def test_other_owners_prove_a_lie_about_a_checkpoint_that_the_own_node_has_pruned() -> None:
-    async with pool("rebased", is_own_pruned=True) as (gateway, liar):
+    async with pool("rebased", is_own_pruned=True) as (started, liar):
+        gateway = started.gateway
         for name in ("own", "ann-1", "bob-1"):
             await gateway.until_node(name, lambda row: row["first_block"] is not None, "has a known history")
         old = rpc("iota_getCheckpoint", str((await gateway.nodes())["own"]["height"] - 2 * KEPT_BLOCKS))
-        await call_until("confirmed", gateway, "/", old)
+        await call_until("confirmed", started, "/", old)
         liar.falsify = lambda text: re.sub(r'("timestampMs":\D*)', r"\g<1>7", text)
-        await call_until("lie", gateway, "/", old)
+        await call_until("lie", started, "/", old)
         await until_suspended(gateway)
         evidence = (await gateway.api("GET", "/api/v1/nodes/eve-1"))["suspension"]
         assert sorted(evidence["witnesses"]) == ["ann-1", "bob-1"]
