@@ -15,8 +15,9 @@ from aiohttp.test_utils import TestServer
 
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import ROUND_ROBIN, TRUSTING, Declared, Gateway, calm_lab, ids
+from support.gateway import POLL_INTERVAL, ROUND_ROBIN, TRUSTING, Declared, Gateway, calm_lab, ids
 from support.nodes.geth import Geth, needs_geth
+from support.site import SELDOM_PROBED
 
 pytestmark = pytest.mark.scenario
 
@@ -55,9 +56,7 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
             assert (row["method"], row["error_rate"]) == (NONCE["method"], 1)
             assert row["causes"]["missing"] == row["calls"] > 0
             assert "100.0%" in (await gateway.cli("nodes", "show", broken)).out
-            token = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
-            async with session.get(f"http://{gateway.admin}/metrics", headers=token) as response:
-                metrics = await response.text()
+            metrics = await gateway.metrics()
             assert f'nodegate_node_faults_total{{method="{NONCE["method"]}",node="{broken}"}}' in metrics
 
             gateway.config.write_text(gateway.config.read_text().replace("timeout = 5.0", "timeout = 6.0"))
@@ -127,7 +126,7 @@ async def test_a_node_that_passes_probes_but_hangs_on_one_read_is_out_until_it_r
         *others, last = await lab.start(3, kind)
         async with (
             stuck_proxy(last, session) as stuck,
-            Gateway([*others, stuck], toml=ROUND_ROBIN, policy=policy) as gateway,
+            Gateway([*others, stuck], toml=SELDOM_PROBED + "affinity = false\n", policy=policy) as gateway,
         ):
 
             async def status() -> int:
@@ -150,7 +149,7 @@ async def test_a_node_that_passes_probes_but_hangs_on_one_read_is_out_until_it_r
             async def is_reported() -> bool:
                 return reason in str(await gateway.api("GET", "/api/v1/events"))
 
-            await until(is_reported)
+            await until(is_reported, every=POLL_INTERVAL)
             stuck.word = ""
             await gateway.until_serving(stuck.id)
 
@@ -182,7 +181,7 @@ async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_eve
                     in (await gateway.cli("events", "--kind", "quorum-failed")).out
                 )
 
-            await until(has_event)
+            await until(has_event, every=0.5)
 
 
 @pytest.mark.system

@@ -111,7 +111,7 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
                 async def is_listed() -> bool:
                     return "slot {number} has gone" in (await gateway.cli("nodes", "errors", "paid")).out
 
-                await until(is_listed, what="the unmatched error is listed")
+                await until(is_listed, what="the unmatched error is listed", every=0.5)
 
             assert (await send(call, error(-32005, limit)))[0] != ""
             assert (await send(call, reply(result="0x1")))[0] != ""

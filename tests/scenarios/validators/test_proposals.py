@@ -20,7 +20,7 @@ from nodegate.lab.lab import Lab
 from nodegate.model.api_keys import KEY_PREFIX
 from support import running, until
 from support.clients.validator_client import ValidatorClient, fee_recipient
-from support.gateway import Gateway, ids, quick_lab
+from support.gateway import POLL_INTERVAL, Gateway, ids, quick_lab
 from support.manual import Page
 from support.shell import Operator
 
@@ -30,6 +30,8 @@ EPOCHS = 7
 SLOTS_PER_DISRUPTION = 4
 DISRUPTIONS = ("kill", "restart", "kill execution client", "drain", "recover", "recover")
 BUSY_STREAMS = 24
+POLLERS, POLLS_PER_SECOND = 8, 125
+RATE_WINDOW = 10
 """Over 20 requests in flight, and over 1,000 in ten seconds, make a client busy."""
 
 
@@ -81,7 +83,7 @@ class Disruptor:
                 return False
             return not any(server["marked_down"] for server in detail["servers"])
 
-        await until(is_in_all_its_lanes, what=f"{node} is in service")
+        await until(is_in_all_its_lanes, what=f"{node} is in service", every=POLL_INTERVAL)
 
     async def _recover(self) -> str | None:
         """Repair the node that has been broken for the longest time."""
@@ -115,12 +117,18 @@ async def hold_stream(session: ClientSession, url: str) -> None:
 
 
 async def poll(session: ClientSession, url: str, responders: set[str | None]) -> None:
+    """Poll at full speed until the client is busy, and then only fast enough to keep it so."""
+    now = asyncio.get_running_loop().time
+    due = now() - RATE_WINDOW
     while True:
-        with suppress(ClientError):
+        try:
             async with session.get(f"{url}/eth/v1/node/peer_count") as response:
                 await response.read()
                 responders.add(response.headers.get("X-Nodegate-Node"))
-        await asyncio.sleep(0.02)
+        except ClientError:
+            due = now() - RATE_WINDOW  # a new HAProxy counts from zero
+        due += POLLERS / POLLS_PER_SECOND
+        await asyncio.sleep(max(due - now(), 0.02))
 
 
 def published(lab: Lab, path: str) -> list[Any]:
@@ -140,7 +148,7 @@ async def test_no_duty_is_missed_and_no_fee_is_lost_while_one_healthy_node_remai
             disruptor = Disruptor(lab, gateway, seed)
             responders: set[str | None] = set()
             streams = [hold_stream(session, gateway.url) for _ in range(BUSY_STREAMS)]
-            polls = [poll(session, gateway.url, responders) for _ in range(8)]
+            polls = [poll(session, gateway.url, responders) for _ in range(POLLERS)]
             async with running(*streams, *polls):
                 await until(lambda: responders >= set(ids(nodes)), what="the client is spread over all nodes")
                 for number, slot in enumerate(slots):
