@@ -14,9 +14,11 @@ import pytest
 from nodegate.lab.lab import Kind
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
-from support.gateway import QUICK, ROUND_ROBIN, Gateway, declared, ids, quick_lab
+from support.dataplane.rpc_nodes import rpc
+from support.gateway import POLL_INTERVAL, QUICK, ROUND_ROBIN, Gateway, declared, ids, quick_lab
 from support.nodes.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.nodes.geth import Geth, needs_geth
+from support.site import Client, site
 
 pytestmark = pytest.mark.scenario
 
@@ -84,7 +86,7 @@ async def test_each_kind_of_wrong_data_takes_its_node_out_with_one_alert_also_af
             async def alerted() -> bool:
                 return len(await firing(gateway)) >= len(broken)
 
-            await until(alerted, what="the alerts fire")
+            await until(alerted, what="the alerts fire", every=POLL_INTERVAL)
             alerts = await firing(gateway)
             assert sorted(alert["subject"] for alert in alerts) == sorted(f"node/{name}" for name in broken)
             assert all(re.search(reasons[broken[alert["subject"][5:]]], alert["text"]) for alert in alerts)
@@ -101,7 +103,7 @@ async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third
         async with Gateway((first, second), toml=QUICK + NO_HOLD) as gateway:
             await gateway.until_serving(first.id, second.id)
             await lab.fault(second.id, "fork")
-            await until(lambda: firing(gateway), what="an alert fires")
+            await until(lambda: firing(gateway), what="an alert fires", every=POLL_INTERVAL)
             (alert,) = await firing(gateway)
             assert alert["rule"] == "pool-split"
             assert re.search(
@@ -117,19 +119,20 @@ async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third
 
 
 async def test_a_forked_node_stays_out_when_the_others_die() -> None:
-    async with quick_lab() as lab:
-        first, second, forked = nodes = await lab.start(3, "evm")
-        async with Gateway(nodes) as gateway:
-            await gateway.until_serving(*ids(nodes))
-            await lab.fault(forked.id, "fork")
-            await reason_once_down(gateway, forked.id)
-            await lab.fault(first.id, "refuse")
-            await gateway.until_node(first.id, lambda row: row["status"] == "down", "is down")
-            assert await responders(gateway) == {second.id}
-            await lab.fault(second.id, "refuse")
-            await gateway.until_node(second.id, lambda row: row["status"] == "down", "is down")
-            await gateway.until_status(lambda status: status["withheld"] == 1, "a dead node is kept")
-            assert not (await gateway.nodes())[forked.id]["serving"]
+    async with site(toml=QUICK + 'kind = "evm"\n') as started:
+        lab, gateway = started.lab, started.gateway
+        first, second, forked = await started.add(3, "evm")
+        await lab.fault(forked.id, "fork")
+        await reason_once_down(gateway, forked.id)
+        await lab.fault(first.id, "refuse")
+        await gateway.until_node(first.id, lambda row: row["status"] == "down", "is down")
+        clients = [started.client() for _ in range(20)]
+        await asyncio.gather(*(client.result("net_peerCount") for client in clients))
+        assert {client.node for client in clients} == {second.id}
+        await lab.fault(second.id, "refuse")
+        await gateway.until_node(second.id, lambda row: row["status"] == "down", "is down")
+        await gateway.until_status(lambda status: status["withheld"] == 1, "a dead node is kept")
+        assert not (await gateway.nodes())[forked.id]["serving"]
 
 
 async def test_removing_a_wrong_majority_brings_the_correct_node_back_but_draining_does_not() -> None:
@@ -176,33 +179,13 @@ async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_
                 True,
             ]
 
-        await until(sent_by_one, what="one gateway has sent the alert, and the other knows it")
-
-
-async def responders(gateway: Gateway) -> set[str]:
-    """The nodes that respond to clients from 20 addresses."""
-    call = {"jsonrpc": "2.0", "id": 1, "method": "net_peerCount", "params": []}
-
-    async def ask(number: int) -> str:
-        connector = aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
-        async with (
-            aiohttp.ClientSession(connector=connector) as session,
-            session.post(gateway.url, json=call) as response,
-        ):
-            assert response.status == 200
-            return response.headers["x-nodegate-node"]
-
-    return set(await asyncio.gather(*map(ask, range(1, 21))))
-
-
-async def call(gateway: Gateway, method: str, *params: object) -> Any:
-    document = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-    async with aiohttp.ClientSession() as session, session.post(gateway.url, json=document) as response:
-        return (await response.json())["result"]
+        await until(
+            sent_by_one, what="one gateway has sent the alert, and the other knows it", every=POLL_INTERVAL
+        )
 
 
 async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_nodes() -> None:
-    async with quick_lab(interval=60.0) as lab:
+    async with quick_lab(interval=60.0) as lab, aiohttp.ClientSession() as session:
         nodes = await lab.start(3, "evm")
         await lab.fault(nodes[0].id, "lag", milestones=1)
         await lab.fault(nodes[1].id, "lag", milestones=2)
@@ -212,7 +195,12 @@ async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_no
             for tag in ("safe", "finalized"):
                 before = [node.requests["eth_getBlockByNumber"] for node in nodes]
                 numbers = [
-                    int((await call(gateway, "eth_getBlockByNumber", tag, False))["number"], 16)
+                    int(
+                        (await Client(session, gateway.url).result("eth_getBlockByNumber", tag, False))[
+                            "number"
+                        ],
+                        16,
+                    )
                     for _ in range(30)
                 ]
                 assert numbers == sorted(numbers)
@@ -237,9 +225,7 @@ async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() 
         await chain.mine()
         async with Gateway(chain.peers) as gateway, session.ws_connect(gateway.url) as socket:
             await gateway.until_serving("a", "b", "c")
-            await socket.send_json(
-                {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
-            )
+            await socket.send_json(rpc("eth_subscribe", "newHeads"))
             await socket.receive_json()
             heads = []
             while len(heads) < 3 or (await gateway.nodes())["c"]["status"] != "down":
@@ -252,7 +238,7 @@ async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() 
                 await asyncio.sleep(0.5)  # the block time
             assert re.fullmatch(FORK, await reason_once_down(gateway, "c"))
             blocks = [
-                await call(gateway, "eth_getBlockByNumber", hex(number), False)
+                await Client(session, gateway.url).result("eth_getBlockByNumber", hex(number), False)
                 for number in range(2, chain.height + 1)
             ]
             assert [head["hash"] for head in heads] == [block["hash"] for block in blocks]
@@ -270,9 +256,7 @@ async def test_a_chain_keeps_its_identity_across_a_restart_and_loses_it_in_a_res
 
     async def transact() -> None:
         async with aiohttp.ClientSession() as session:
-            accounts = {"jsonrpc": "2.0", "id": 1, "method": "eth_accounts", "params": []}
-            async with session.post(node.url, json=accounts) as response:
-                sender = (await response.json())["result"][0]
+            sender = (await Client(session, node.url).result("eth_accounts"))[0]
         await ask(
             node, [("eth_sendTransaction", {"from": sender, "data": "0x60006000a000", "gas": hex(100_000)})]
         )

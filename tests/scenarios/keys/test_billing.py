@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import suppress
 from typing import Any
 
 import aiohttp
@@ -14,8 +12,7 @@ import pytest
 
 from nodegate.daemon.relay_control.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
-from nodegate.model import Node as NodeRecord
-from scenarios.keys.test_api_keys import respond
+from scenarios.keys.test_api_keys import respond, serving
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, calls_by_method, outcome, post
 from support.dataplane.dataplane_support import Node, Request, http
@@ -30,7 +27,8 @@ STUCK = "0x" + "cc" * 20
 """And never to calls about this one."""
 DENIED = rpc("admin_peers", call_id="denied")
 """Makes the relay split a batch."""
-POLICY = 'kind = "evm"\n[budget]\nban_after = 0\n'
+NO_BANS = "[budget]\nban_after = 0\n"
+POLICY = f'kind = "evm"\n{NO_BANS}'
 
 
 def balance(address: str, call_id: object = 2) -> dict[str, Any]:
@@ -49,48 +47,25 @@ def failing(request: Request) -> bytes:
     return respond(request)
 
 
-@dataclass
-class Scene:
-    gateway: Gateway
-    node: Node
-    session: aiohttp.ClientSession
-    pending: list[asyncio.Task[None]] = field(default_factory=list)
+async def stuck(session: aiohttp.ClientSession, node: Node, url: str, body: object) -> asyncio.Task[None]:
+    """Start a request, and return its task once the node has its call about `STUCK`."""
 
-    async def get_stuck(self, url: str, body: object) -> None:
-        """Send a request, and wait until the node has its call about `STUCK`."""
+    def arrived() -> int:
+        return sum(STUCK.encode() in each.body for each in node.requests)
 
-        def arrived() -> int:
-            return sum(STUCK.encode() in each.body for each in self.node.requests)
+    async def send() -> None:
+        with suppress(aiohttp.ClientError):
+            await post(session, url, body)
 
-        async def send() -> None:
-            with suppress(aiohttp.ClientError):
-                await post(self.session, url, body)
-
-        before = arrived()
-        self.pending.append(asyncio.create_task(send()))
-        await until(lambda: arrived() > before, what="the node has the call")
-
-
-@asynccontextmanager
-async def scene() -> AsyncIterator[Scene]:
-    node = await Node("one", failing).start()
-    record = NodeRecord(id="one", url=f"http://127.0.0.1:{node.port}", kind="evm")
-    try:
-        async with (
-            Gateway([record], policy=POLICY) as gateway,
-            aiohttp.ClientSession() as session,
-        ):
-            await gateway.until_serving("one")
-            yield Scene(gateway, node, session)
-    finally:
-        await node.stop()
-        await asyncio.sleep(0)  # its connections end
+    before = arrived()
+    sending = asyncio.create_task(send())
+    await until(lambda: arrived() > before, what="the node has the call")
+    return sending
 
 
 async def test_calls_that_fail_are_not_billed_and_leave_the_quota_alone() -> None:
-    async with scene() as now:
-        gateway = now.gateway
-        session = now.session
+    async with serving(NO_BANS) as (gateway, node), aiohttp.ClientSession() as session:
+        node.answer = failing
         url = await add_key(gateway, "acme", calls_per_month=200)
         strict = await add_key(gateway, "strict", quorum=2)
         async with session.post(strict, json=NONCE) as response:
@@ -131,28 +106,28 @@ async def is_outcome(session: aiohttp.ClientSession, url: str, expected: str) ->
 
 
 async def test_calls_in_flight_are_not_billed_if_their_client_the_relay_or_haproxy_dies() -> None:
-    async with scene() as now:
-        gateway = now.gateway
+    async with serving(NO_BANS) as (gateway, node), aiohttp.ClientSession() as session:
+        node.answer = failing
         url = await add_key(gateway, "acme", calls_per_month=1)
         split = await add_key(gateway, "split", methods=["eth_*"])
 
         # Without a write, the next relay would serve the batch.
         write = rpc("eth_sendRawTransaction", "0x02" + "ab" * 100, call_id=3)
-        await now.get_stuck(split, [NONCE, balance(STUCK), write])
+        sending = await stuck(session, node, split, [NONCE, balance(STUCK), write])
         for relay in find_processes(KNOWN_MODULES, gateway.state / "haproxy"):
             psutil.Process(relay).kill()
-        await now.pending.pop()
+        await sending
 
-        await now.get_stuck(url, balance(STUCK))
+        sending = await stuck(session, node, url, balance(STUCK))
         await gateway.kill()
         gateway.kill_haproxy()
-        await now.pending.pop()
+        await sending
         await gateway.start()
         await gateway.until_serving("one")
 
-        await now.get_stuck(await add_key(gateway, "impatient"), balance(STUCK))
-        now.pending[0].cancel()
-        await asyncio.wait(now.pending)
+        sending = await stuck(session, node, await add_key(gateway, "impatient"), balance(STUCK))
+        sending.cancel()
+        await asyncio.wait([sending])
         assert await calls_by_method(gateway) == {}
 
 
