@@ -16,12 +16,11 @@ import aiohttp
 import psutil
 import pytest
 
-from support import until
 from support.certificates import Authority
 from support.clients.keys import add_key, outcome
 from support.daemon.starting import Started, start
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import POLL_INTERVAL, STEADY, TRUSTING, Gateway, processes_with, quick_lab
+from support.gateway import STEADY, TRUSTING, Gateway, poll, processes_with, quick_lab
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
 
@@ -119,7 +118,7 @@ class Furnished:
             assert service.returncode is None, "HAProxy does not start"
             return await self.outcome(self.gateway.url) != "unreachable"
 
-        await until(listens, what="HAProxy listens", every=POLL_INTERVAL)
+        await poll(listens, what="HAProxy listens")
 
     async def start(self) -> None:
         if self.as_service:
@@ -167,7 +166,7 @@ class Furnished:
             calls = (NONCE, rpc("eth_getBlockByNumber", "0x1", False), rpc("eth_newBlockFilter"))
             return not any([await self.outcome(url, call) for call in calls])
 
-        await until(is_served, what=f"the key {key} is served", every=POLL_INTERVAL)
+        await poll(is_served, what=f"the key {key} is served")
         async with self.session.ws_connect(url) as socket:
             await socket.send_json(rpc("eth_subscribe", "newHeads"))
             assert "result" in await socket.receive_json()

@@ -36,7 +36,7 @@ timeout = 5.0
 appended belongs to the pool."""
 
 STEADY = QUICK.replace("0.25", "1.0")
-"""For long tests in which no node fails. Probes are most of what a waiting gateway costs."""
+"""For a test that mostly waits for something other than a probe. Meanwhile, probes are most of its cost."""
 
 ROUND_ROBIN = QUICK + "affinity = false\n"
 """For tests in which one client must reach every node."""

@@ -15,12 +15,9 @@ from nodegate.lab.server import NodeServer
 from support import new_address
 from support.dataplane.dataplane_support import Response
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import QUICK, Declared, Gateway, ids, quick_lab
+from support.gateway import Declared, Gateway, ids, quick_lab
 
 MAX_CANDIDATES = 500
-
-SELDOM_PROBED = QUICK.replace("interval = 0.25", "interval = 1.0")
-"""Settings for a test that mostly waits for something other than a probe. Meanwhile, probes are most of its cost."""
 
 
 def volunteered(owner: str) -> dict[str, Any]:

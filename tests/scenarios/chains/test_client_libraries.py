@@ -6,13 +6,12 @@ import aiohttp
 import pytest
 
 from support.clients.programs import output_of
-from support.gateway import Gateway, ids
+from support.gateway import STEADY, Gateway, ids
 from support.nodes.anvil import CHAIN_ID, KEY, Anvil, ask, cast, needs_anvil
-from support.site import SELDOM_PROBED
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
-APART = SELDOM_PROBED + "max_lag = 1000\n"
+APART = STEADY + "max_lag = 1000\n"
 """Two chains of their own under one chain id: neither node ever catches up with the other, and a client that is not kept on
 one of them does not find its transactions."""
 
@@ -40,7 +39,7 @@ async def wake(gateway: Gateway) -> None:
 @pytest.mark.parametrize("library", PROGRAMS)
 async def test_a_library_with_its_own_defaults_works_under_the_shipped_policy(library: str) -> None:
     program, *options = PROGRAMS[library]
-    async with Anvil("one") as node, Gateway([node], toml=SELDOM_PROBED) as gateway:
+    async with Anvil("one") as node, Gateway([node], toml=STEADY) as gateway:
         await gateway.until_serving(node.id)
         await wake(gateway)
         output = await output_of(program, gateway.url, *options)
@@ -63,7 +62,7 @@ LOGS = "0x60006000a000"
 
 
 async def test_an_indexer_finds_among_hundreds_of_blocks_what_cast_has_deployed() -> None:
-    async with Anvil("one") as node, Gateway([node], toml=SELDOM_PROBED) as gateway:
+    async with Anvil("one") as node, Gateway([node], toml=STEADY) as gateway:
         await gateway.until_serving(node.id)
         made = await cast("send", "--rpc-url", gateway.url, "--private-key", KEY, "--create", LOGS)
         await ask(node, [("anvil_mine", hex(BLOCKS))])
@@ -72,7 +71,7 @@ async def test_an_indexer_finds_among_hundreds_of_blocks_what_cast_has_deployed(
 
 
 async def test_libraries_get_errors_for_refused_calls_and_results_for_the_others() -> None:
-    async with Anvil("one") as node, Gateway([node], toml=SELDOM_PROBED) as gateway:
+    async with Anvil("one") as node, Gateway([node], toml=STEADY) as gateway:
         await gateway.until_serving(node.id)
         output = await output_of("refused.mjs", gateway.url)
     assert len(output) == 5
@@ -95,7 +94,7 @@ async def test_a_client_finds_its_receipts_even_in_a_burst_of_requests() -> None
 
 async def test_ethers_waits_when_its_budget_is_spent() -> None:
     small = 'kind = "evm"\n[budget]\nper_10s = 1000\nban_after = 0\n'
-    async with Anvil("one") as node, Gateway([node], toml=SELDOM_PROBED, policy=small) as gateway:
+    async with Anvil("one") as node, Gateway([node], toml=STEADY, policy=small) as gateway:
         await gateway.until_serving(node.id)
         output = await output_of("burst.mjs", gateway.url)
     assert output["balances"] == 300

@@ -12,9 +12,8 @@ from aiohttp import web
 
 from support import free_port
 from support.clients.programs import output_of
-from support.gateway import Gateway
+from support.gateway import STEADY, Gateway
 from support.nodes.anvil import CHAIN_ID, Anvil, needs_anvil
-from support.site import SELDOM_PROBED
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
@@ -87,7 +86,7 @@ class Wasp:
 async def test_a_library_finds_common_nodes_at_the_path_of_iota_evm(program: str) -> None:
     async with Anvil("one") as one:
         two = Named("two", one.url.replace("127.0.0.1", "localhost"))  # the same chain
-        async with Gateway([one, two], toml=SELDOM_PROBED) as gateway:
+        async with Gateway([one, two], toml=STEADY) as gateway:
             await gateway.until_serving(one.id, two.id)
             output = await output_of(program, gateway.url + API)
     assert (output["chain"], output["paid"], output["returned"]) == (CHAIN_ID, 1, 42)

@@ -16,10 +16,10 @@ from support import TEST_TIMEOUT, free_port, freeze, until
 from support.daemon.starting import Started, start
 from support.gateway import (
     ONE_REQUEST,
-    POLL_INTERVAL,
     QUICK,
     Gateway,
     flowing,
+    poll,
     quick_lab,
     served_by,
     unharmed,
@@ -88,18 +88,14 @@ async def test_the_gateway_serves_in_either_start_order_and_an_upgrade_of_nodega
         async with apart(lab) as (gateway, service):
             await gateway.start(ready=False)  # nodegate first: it waits for HAProxy
             await service.start()
-            await until(lambda: ready(gateway), what="the gateway is ready", every=POLL_INTERVAL)
+            await poll(lambda: ready(gateway), what="the gateway is ready")
             await gateway.until_serving("iri-1", "iri-2")
             assert service.process is not None
             assert service.process.pid in gateway.haproxy_pids
             load = gateway.load()
             await load.start()
             await flowing(load)
-            await until(
-                lambda: len(gateway.haproxy_pids) == 2,
-                what="the worker of the empty gateway is gone",
-                every=POLL_INTERVAL,
-            )
+            await poll(lambda: len(gateway.haproxy_pids) == 2, what="the worker of the empty gateway is gone")
             before = gateway.haproxy_pids
             await gateway.restart()
             await gateway.kill()
@@ -157,7 +153,7 @@ async def test_clients_wait_for_a_haproxy_that_its_service_starts_again_and_not_
                 async with gateway.load(**ONE_REQUEST) as late:
                     return bool((await late.wait()).failed == {"refused": 1})
 
-            await until(refused, what="clients are refused", every=POLL_INTERVAL)
+            await poll(refused, what="clients are refused")
 
 
 async def test_haproxy_starts_although_an_address_from_old_settings_cannot_be_bound() -> None:
@@ -186,21 +182,17 @@ async def test_a_frozen_haproxy_makes_the_gateway_unready_until_its_service_has_
             await service.start()
             await gateway.start()
             await gateway.until_serving("iri-1")
-            await until(
-                lambda: len(gateway.haproxy_pids) == 2,
-                what="the worker of the empty gateway is gone",
-                every=POLL_INTERVAL,
-            )
+            await poll(lambda: len(gateway.haproxy_pids) == 2, what="the worker of the empty gateway is gone")
             freeze(gateway.haproxies()[1].pid)
 
             async def unready() -> bool:
                 return await gateway.readyz() == 503
 
-            await until(unready, what="the gateway is unready", every=POLL_INTERVAL)
+            await poll(unready, what="the gateway is unready")
             assert service.process is not None
             await service.process.wait()
             await service.start()
-            await until(lambda: ready(gateway), what="the gateway is ready again", every=POLL_INTERVAL)
+            await poll(lambda: ready(gateway), what="the gateway is ready again")
 
 
 async def test_the_end_of_nodegate_is_not_that_of_haproxy_and_a_second_one_is_refused() -> None:

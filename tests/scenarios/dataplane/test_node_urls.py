@@ -12,7 +12,7 @@ from aiohttp import ClientSession, web
 
 from support import TEST_TIMEOUT, until
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import POLL_INTERVAL, QUICK, ROUND_ROBIN, Gateway, quick_lab
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, poll, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -140,7 +140,7 @@ async def test_labels_filter_nodes_and_reach_the_table_and_the_metrics():
         async def is_exported() -> bool:
             return sample in await gateway.metrics()
 
-        await until(is_exported, what="the labels are in the metrics", every=POLL_INTERVAL)
+        await poll(is_exported, what="the labels are in the metrics")
 
 
 EVM_PROXIES = [

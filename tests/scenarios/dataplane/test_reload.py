@@ -8,10 +8,10 @@ from nodegate.lab.load import Load, LoadOptions
 from support import free_port, until
 from support.dataplane.dataplane_support import Rig
 from support.gateway import (
-    POLL_INTERVAL,
     Gateway,
     flowing,
     ids,
+    poll,
     quick_lab,
     restart_counts,
     served_by,
@@ -42,9 +42,7 @@ async def test_the_first_node_of_a_new_pool_reloads_haproxy_with_the_reason_and_
             unharmed(answered)
             assert set(stream.report().by_node) == {"iri-1"}
             assert set(answered.by_node) == {"other"}
-            await until(
-                lambda: worker not in gateway.haproxy_pids, what="the old worker is gone", every=POLL_INTERVAL
-            )
+            await poll(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
             assert gateway.haproxy_pids[0] == master
             (logged,) = [line for line in gateway.log.splitlines() if "reloading HAProxy: " in line]
             assert "the static configuration changed" in logged
@@ -62,11 +60,7 @@ async def test_changed_settings_apply_at_a_restart_without_a_failed_request() ->
                 text = gateway.config.read_text()
                 gateway.config.write_text(text.replace("[pools.main]", '[pools.main]\nbalance = "first"'))
                 await gateway.start()
-                await until(
-                    lambda: worker not in gateway.haproxy_pids,
-                    what="the old worker is gone",
-                    every=POLL_INTERVAL,
-                )
+                await poll(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
                 await gateway.until_serving(*ids(lab.nodes))
 
                 async def uses_first_node() -> bool:  # on a busy machine, a retry may reach another

@@ -10,7 +10,7 @@ import pytest
 
 from support import until
 from support.dataplane.haproxies import VERSIONS, haproxy
-from support.gateway import POLL_INTERVAL, QUICK, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, poll, quick_lab
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
 
@@ -72,7 +72,7 @@ async def test_bans_outlive_everything_and_counters_a_reload(name: str) -> None:
                 rows = (await gateway.api("GET", "/api/v1/clients"))["clients"]
                 return [(row["cost_1m"], row["refusals_1m"]) for row in rows] == [(before["cost_1m"], 3)]
 
-            await until(handed_over, what="the new HAProxy has the counters", every=POLL_INTERVAL)
+            await poll(handed_over, what="the new HAProxy has the counters")
 
             gateway.kill_haproxy()
             await until(lambda: gateway.log.count("started HAProxy") == 2)

@@ -15,7 +15,7 @@ from nodegate.lab.lab import Kind
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import POLL_INTERVAL, QUICK, ROUND_ROBIN, Gateway, declared, ids, quick_lab
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, declared, ids, poll, quick_lab
 from support.nodes.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.nodes.geth import Geth, needs_geth
 from support.site import Client, site
@@ -86,7 +86,7 @@ async def test_each_kind_of_wrong_data_takes_its_node_out_with_one_alert_also_af
             async def alerted() -> bool:
                 return len(await firing(gateway)) >= len(broken)
 
-            await until(alerted, what="the alerts fire", every=POLL_INTERVAL)
+            await poll(alerted, what="the alerts fire")
             alerts = await firing(gateway)
             assert sorted(alert["subject"] for alert in alerts) == sorted(f"node/{name}" for name in broken)
             assert all(re.search(reasons[broken[alert["subject"][5:]]], alert["text"]) for alert in alerts)
@@ -103,7 +103,7 @@ async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third
         async with Gateway((first, second), toml=QUICK + NO_HOLD) as gateway:
             await gateway.until_serving(first.id, second.id)
             await lab.fault(second.id, "fork")
-            await until(lambda: firing(gateway), what="an alert fires", every=POLL_INTERVAL)
+            await poll(lambda: firing(gateway), what="an alert fires")
             (alert,) = await firing(gateway)
             assert alert["rule"] == "pool-split"
             assert re.search(
@@ -179,9 +179,7 @@ async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_
                 True,
             ]
 
-        await until(
-            sent_by_one, what="one gateway has sent the alert, and the other knows it", every=POLL_INTERVAL
-        )
+        await poll(sent_by_one, what="one gateway has sent the alert, and the other knows it")
 
 
 async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_nodes() -> None:
@@ -194,15 +192,9 @@ async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_no
             await until(lambda: identity(gateway), what="the pool has a finalized block")
             for tag in ("safe", "finalized"):
                 before = [node.requests["eth_getBlockByNumber"] for node in nodes]
-                numbers = [
-                    int(
-                        (await Client(session, gateway.url).result("eth_getBlockByNumber", tag, False))[
-                            "number"
-                        ],
-                        16,
-                    )
-                    for _ in range(30)
-                ]
+                client = Client(session, gateway.url)
+                blocks = [await client.result("eth_getBlockByNumber", tag, False) for _ in range(30)]
+                numbers = [int(block["number"], 16) for block in blocks]
                 assert numbers == sorted(numbers)
                 assert all(
                     node.requests["eth_getBlockByNumber"] > was

@@ -15,9 +15,17 @@ from aiohttp.test_utils import TestServer
 
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import POLL_INTERVAL, ROUND_ROBIN, TRUSTING, Declared, Gateway, calm_lab, ids
+from support.gateway import (
+    ROUND_ROBIN,
+    STEADY,
+    TRUSTING,
+    Declared,
+    Gateway,
+    calm_lab,
+    ids,
+    poll,
+)
 from support.nodes.geth import Geth, needs_geth
-from support.site import SELDOM_PROBED
 
 pytestmark = pytest.mark.scenario
 
@@ -126,7 +134,7 @@ async def test_a_node_that_passes_probes_but_hangs_on_one_read_is_out_until_it_r
         *others, last = await lab.start(3, kind)
         async with (
             stuck_proxy(last, session) as stuck,
-            Gateway([*others, stuck], toml=SELDOM_PROBED + "affinity = false\n", policy=policy) as gateway,
+            Gateway([*others, stuck], toml=STEADY + "affinity = false\n", policy=policy) as gateway,
         ):
 
             async def status() -> int:
@@ -149,7 +157,7 @@ async def test_a_node_that_passes_probes_but_hangs_on_one_read_is_out_until_it_r
             async def is_reported() -> bool:
                 return reason in str(await gateway.api("GET", "/api/v1/events"))
 
-            await until(is_reported, every=POLL_INTERVAL)
+            await poll(is_reported)
             stuck.word = ""
             await gateway.until_serving(stuck.id)
 

@@ -15,9 +15,8 @@ from support.clients.browser import chromium, is_live, needs_chromium, tab
 from support.clients.keys import add_key, calls_by_method, outcome
 from support.clients.programs import needs_npm, output_of
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import Gateway, quick_lab
+from support.gateway import STEADY, Gateway, quick_lab
 from support.nodes.anvil import CHAIN_ID, Anvil, SharedChain, cast, mine_empty_blocks, needs_anvil
-from support.site import SELDOM_PROBED
 
 pytestmark = pytest.mark.scenario
 
@@ -39,7 +38,7 @@ async def test_ethers_viem_web3_and_cast_need_only_a_url() -> None:
     web3 = pytest.importorskip("web3")
     async with (
         Anvil("one") as node,
-        Gateway([node], toml=SELDOM_PROBED, policy=REQUIRED.format("evm")) as gateway,
+        Gateway([node], toml=STEADY, policy=REQUIRED.format("evm")) as gateway,
     ):
         await gateway.until_serving("one")
         in_path = await add_key(gateway, "acme")
@@ -116,7 +115,7 @@ async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:
 async def test_an_operator_adds_and_revokes_a_key_in_the_dashboard_that_a_browser_uses() -> None:
     async with (
         Anvil("one") as node,
-        Gateway([node], toml=SELDOM_PROBED, policy=REQUIRED.format("evm")) as gateway,
+        Gateway([node], toml=STEADY, policy=REQUIRED.format("evm")) as gateway,
         chromium() as browser,
         tab(browser) as window,
         aiohttp.ClientSession() as session,

@@ -13,7 +13,7 @@ from nodegate.lab.outcomes import Reply
 from nodegate.lab.server import NodeServer
 from nodegate.model import Instant
 from support import until
-from support.gateway import POLL_INTERVAL, QUICK, ids
+from support.gateway import QUICK, ids, poll
 from support.sharing import ON_FILE_LOOP, per_file
 from support.site import Client, Site, site
 
@@ -89,6 +89,6 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_the_others_stay_up
                 shown = (await gateway.cli("nodes", "show", lacking[0].id)).out
                 return shown if "blobs" in shown else ""
 
-            shown = await until(outcomes, what="the node's calls are counted", every=POLL_INTERVAL)
+            shown = await poll(outcomes, what="the node's calls are counted")
             assert "pruned" in shown
             assert "internal" not in shown

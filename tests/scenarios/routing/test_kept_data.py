@@ -20,7 +20,7 @@ from nodegate.lab.server import NodeServer
 from support import until
 from support.daemon.relay_outage import cut_off_relay
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import POLL_INTERVAL, QUICK, Gateway, calm_lab, declared, ids
+from support.gateway import QUICK, Gateway, calm_lab, declared, ids, poll
 from support.nodes.cometbft import call, response_to
 
 pytestmark = pytest.mark.scenario
@@ -67,7 +67,7 @@ async def serving(
             rows = await gateway.nodes()
             return all(0 < (rows[node.id][field] or 0) < rows[node.id]["height"] for node in nodes[1:])
 
-        await until(knows_pruning, what=f"the pruned nodes have a {field}", every=POLL_INTERVAL)
+        await poll(knows_pruning, what=f"the pruned nodes have a {field}")
         yield gateway, clients
 
 
@@ -161,7 +161,7 @@ async def with_longer_index(lab: Any, **options: Any) -> AsyncIterator[tuple[Gat
         async def is_reviewed() -> bool:
             return all(each.get("result", True) for each in await posted(clients, old))
 
-        await until(is_reviewed, what="the gateway has found the longer index", every=POLL_INTERVAL)
+        await poll(is_reviewed, what="the gateway has found the longer index")
         yield gateway, clients, longer
 
 
@@ -287,7 +287,7 @@ async def test_the_whole_index_gives_no_orphan_to_a_client_that_has_seen_the_reo
                     client for client, each in zip(clients, heads, strict=True) if each["result"] != hex(head)
                 ]
 
-            ahead = await until(clients_ahead, what="a client has seen the new branch", every=POLL_INTERVAL)
+            ahead = await poll(clients_ahead, what="a client has seen the new branch")
             for unknown, old in await posted(ahead, [orphan, receipt_at(head - 60, 2)]):
                 assert (unknown.get("result", unknown), bool(old.get("result"))) == (None, True), old
 
@@ -555,6 +555,4 @@ async def test_a_declared_volunteer_serves_the_blobs_that_no_trusted_node_has() 
             async def is_served() -> bool:
                 return await blobs(clients, target) == {True}
 
-            await until(
-                is_served, what="the volunteer's blobs reach all clients", within=20, every=POLL_INTERVAL
-            )
+            await poll(is_served, what="the volunteer's blobs reach all clients", within=20)

@@ -15,11 +15,11 @@ from aiohttp.test_utils import RawTestServer
 from nodegate.model import Seconds
 from support import until
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import POLL_INTERVAL, Gateway, declared, quick_lab
+from support.gateway import STEADY, Gateway, declared, poll, quick_lab
 from support.nodes.volunteer import CLIENT, Volunteer
-from support.site import SELDOM_PROBED, Client, Site, site
+from support.site import Client, Site, site
 
-WITHOUT_CACHE = "[cache]\nenabled = false\n" + SELDOM_PROBED
+WITHOUT_CACHE = "[cache]\nenabled = false\n" + STEADY
 KEPT_BLOCKS = 500
 
 
@@ -71,7 +71,7 @@ async def call_until(outcome: str, started: Site, path: str, body: Any, encoding
         return outcome in await audits(started.gateway)
 
     client = await until(liars_client, every=0)
-    await until(has_outcome, what=f"an audit ends as {outcome}", every=POLL_INTERVAL)
+    await poll(has_outcome, what=f"an audit ends as {outcome}")
 
 
 async def until_suspended(gateway: Gateway) -> None:
@@ -95,7 +95,7 @@ async def test_a_lie_in_a_large_batch_suspends_all_nodes_of_its_owner_until_the_
         async def has_alert() -> bool:
             return "its owner eve is suspended" in json.dumps(await gateway.api("GET", "/api/v1/alerts"))
 
-        await until(has_alert, what="the operator is alerted", every=POLL_INTERVAL)
+        await poll(has_alert, what="the operator is alerted")
         await gateway.restart()
         await until_suspended(gateway)
         shown = " ".join((await gateway.cli("nodes", "show", "eve-2")).out.split())

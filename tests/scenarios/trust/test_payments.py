@@ -143,13 +143,11 @@ async def test_a_volunteers_client_pays_at_a_trusted_node_and_reads_its_writes(
             coin = await payer.coin()
             payment = payer.wallet.pay(coin, RECIPIENT, 5)
             await payer.client.result(DRY_RUN, payment[0])
-            digest = (await payer.client.result(EXECUTE, *payment, options, "WaitForLocalExecution"))[
-                "digest"
-            ]
+            paid = await payer.client.result(EXECUTE, *payment, options, "WaitForLocalExecution")
+            digest = paid["digest"]
             assert await payer.received() == before + 5 * payments
-            assert (await payer.client.result("iota_getObject", coin["coinObjectId"]))["data"][
-                "version"
-            ] != coin["version"]
+            spent = await payer.client.result("iota_getObject", coin["coinObjectId"])
+            assert spent["data"]["version"] != coin["version"]
             assert (await payer.client.result("iota_getTransactionBlock", digest))["digest"] == digest
         assert payer.volunteer.requests[EXECUTE] == payer.volunteer.requests[DRY_RUN] == 0
 

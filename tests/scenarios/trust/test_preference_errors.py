@@ -34,9 +34,12 @@ async def test_the_preference_never_has_more_errors_after_ten_seconds(call: Call
         assert [pool.volunteers_calls for pool in preferring.values()] == [0] * len(STATES)
         assert all(pool.volunteers_calls for pool in plain.values())
         await asyncio.gather(*(pool.endure(pool.name) for pool in pools))
-    counts = {state: (len(preferring[state].late_errors), len(plain[state].late_errors)) for state in STATES}
-    print("errors with and without the preference:", counts)
-    for state, pool in preferring.items():
-        assert len(pool.late_errors) <= len(plain[state].late_errors), (state, pool.late_errors)
-        assert [each for each in pool.late_errors if each[0] in pool.other_clients] == [], state
-    assert plain["hung"].late_errors
+        # Within this block, a failure prints the gateways' logs.
+        counts = {
+            state: (len(preferring[state].late_errors), len(plain[state].late_errors)) for state in STATES
+        }
+        print("errors with and without the preference:", counts)
+        for state, pool in preferring.items():
+            assert len(pool.late_errors) <= len(plain[state].late_errors), (state, pool.late_errors)
+            assert [each for each in pool.late_errors if each[0] in pool.other_clients] == [], state
+        assert plain["hung"].late_errors

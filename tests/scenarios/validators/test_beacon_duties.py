@@ -87,9 +87,8 @@ async def test_a_duty_reaches_the_last_working_node_and_only_failing_nodes_are_e
     assert sum(case.lab.node(name).requests[DUTY_ROUTE] for name in names) == 6, "not retried"
 
     for name in (own, second):
-        monkeypatch.setattr(
-            case.lab.node(name).simulated, "_require_synced", fail
-        )  # only validators' routes call it
+        # Only validators' routes call it.
+        monkeypatch.setattr(case.lab.node(name).simulated, "_require_synced", fail)
     assert (await get(client, DUTY))[0] == 200
 
     async def is_ejected() -> bool:

@@ -60,7 +60,6 @@ from nodegate.views.events import AlertsDocument
 from nodegate.views.models import OpenCounts, SubscriptionsView
 from nodegate.web.api.app import create_app
 from support import TEST_TIMEOUT, free_port, until
-from support.daemon.planning import a_server as a_server  # noqa: PLC0414
 
 T0 = Instant(1_700_000_000.0)
 TOKEN = "a-token-for-tests"

@@ -19,8 +19,9 @@ from nodegate.cli.shared import options
 from nodegate.cli.shared.options import kinds, node_ids, pools
 from nodegate.model import Change, ChangeKind, Plan, Status, Withheld
 from support import TEST_TIMEOUT, free_port, until_sync
-from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, a_verdict, an_iri, served
 from support.daemon.forked import Forked, run_forked
+from support.daemon.planning import a_server
 
 
 def test_plan_prints_pending_withheld_and_refused_changes(

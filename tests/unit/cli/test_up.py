@@ -15,7 +15,8 @@ from nodegate.errors import Conflict
 from nodegate.model import Change, ChangeKind, Plan
 from nodegate.settings.sections import Settings
 from support import free_port
-from support.daemon.daemon_double import Command, DaemonDouble, Done, a_server
+from support.daemon.daemon_double import Command, DaemonDouble, Done
+from support.daemon.planning import a_server
 
 up = import_module("nodegate.cli.up")
 

@@ -21,8 +21,7 @@ from nodegate.model import (
 )
 from nodegate.model.lanes import LONGEST_HISTORY, LaneConfig
 from nodegate.model.runtime_maps import HOLDINGS, SERVED
-from support.daemon.daemon_double import a_server
-from support.daemon.planning import facts_of
+from support.daemon.planning import a_server, facts_of
 
 NODE = Node(id="a", url="http://192.0.2.1/secret", kind="rebased")
 LANES = {"main": {"history": LaneConfig(concurrency=None, queue_timeout=None, feature=LONGEST_HISTORY)}}

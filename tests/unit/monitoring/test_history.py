@@ -22,7 +22,8 @@ from nodegate.monitoring.history import (
     merged,
 )
 from nodegate.monitoring.telemetry.events import Kind, event
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 
 def at(seconds: float) -> Instant:

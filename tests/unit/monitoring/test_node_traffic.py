@@ -6,7 +6,8 @@ from nodegate.model import Instant, ServerTraffic, Snapshot
 from nodegate.model.call_stats import CallOutcome, MethodStats
 from nodegate.monitoring.history import NODE_STEP, History
 from nodegate.monitoring.node_traffic import NodeTraffic, Traffic
-from support.daemon.daemon_double import T0, a_server, running
+from support.daemon.daemon_double import T0, running
+from support.daemon.planning import a_server
 
 
 def counted(requests: int, errors: int = 0, *, pid: int = 1, **outcomes: int) -> Snapshot:

@@ -24,7 +24,8 @@ from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.summaries import PoolState, RequestCounts, pool_states
 from nodegate.monitoring.telemetry.logs import MAX_FIRST_FAILURES, log_reconciliation
 from nodegate.views.status import pool_rows
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 START = Snapshot(at=T0, started_at=T0)
 OWN = a_verdict("own")

@@ -46,7 +46,8 @@ from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
 from nodegate.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
 from nodegate.views.cluster import GatewayRow, GatewaysDocument
-from support.daemon.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, SetClock, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 HELD = Withheld(
     change=Change(kind=ChangeKind.SET_STATE, why="a is down", server=a_server("a")),

@@ -19,8 +19,8 @@ from nodegate.model import (
 from nodegate.model.lanes import LONGEST_HISTORY, LaneConfig
 from nodegate.model.runtime_maps import ISSUERS
 from nodegate.planner.features import eligible_nodes, with_issuers
-from support.daemon.daemon_double import a_server, an_iri
-from support.daemon.planning import facts_of
+from support.daemon.daemon_double import an_iri
+from support.daemon.planning import a_server, facts_of
 
 LANE = "pool_main:indexer"
 FEATURES = {"main": {"indexer": LaneConfig(concurrency=None, queue_timeout=None, feature="indexer/v1")}}

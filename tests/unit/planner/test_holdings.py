@@ -53,8 +53,7 @@ from nodegate.planner.holdings import (
 )
 from nodegate.planner.shortfalls import shortfalls_of_pools
 from nodegate.policy.compiler.pools import lanes
-from support.daemon.daemon_double import a_server
-from support.daemon.planning import facts_of
+from support.daemon.planning import a_server, facts_of
 
 
 def node(blocks: int, objects: int | None = None, indexed: int | None = 0) -> Reading:

@@ -37,7 +37,8 @@ from nodegate.views.models import NodeDetail, NodeRow, NodesDocument, StatusDocu
 from nodegate.views.nodes import alias_of, change_row, node_detail, node_rows, record_of
 from nodegate.views.policy import BanRow
 from nodegate.views.status import cluster_view, status_document
-from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 def test_times_are_iso_8601_in_utc_to_the_millisecond():

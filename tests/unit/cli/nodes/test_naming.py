@@ -5,7 +5,8 @@ import pytest
 from nodegate.cli.nodes.naming import emptied_pools, no_such_nodes
 from nodegate.views.models import NodeRow, NodesDocument
 from nodegate.views.nodes import node_rows
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 @pytest.fixture

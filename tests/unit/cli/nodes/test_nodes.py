@@ -31,7 +31,8 @@ from nodegate.model.call_stats import Rescues, RetryReason
 from nodegate.views.calls import failed_attempts
 from nodegate.views.models import NodeDetail
 from support import until_sync
-from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import Command, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 pytestmark = pytest.mark.usefixtures("state")
 ROW = [

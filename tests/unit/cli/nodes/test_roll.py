@@ -15,7 +15,8 @@ import pytest
 from nodegate.cli.shared import waiting
 from nodegate.model import Intent, Observation, Reading, Seconds, ServerState, Status
 from support import until_sync
-from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import Command, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 @pytest.fixture(autouse=True)

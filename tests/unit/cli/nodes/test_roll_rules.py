@@ -7,7 +7,8 @@ from nodegate.errors import NotFound
 from nodegate.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
 from nodegate.views.models import NodeRow, NodesDocument
 from nodegate.views.nodes import node_detail, node_rows
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 def rows(**statuses: Status) -> tuple[NodeRow, ...]:

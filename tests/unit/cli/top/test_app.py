@@ -23,7 +23,8 @@ from nodegate.model import Intent, Status
 from nodegate.views.models import NodesDocument, StatusDocument
 from nodegate.views.nodes import node_rows
 from support import until
-from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, DaemonDouble, a_verdict, an_iri, served
+from support.daemon.planning import a_server
 
 
 class Flaky(AdminClient):

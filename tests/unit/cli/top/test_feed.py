@@ -11,7 +11,8 @@ from nodegate.cli.top.feed import Feed, _rates, parsed_methods
 from nodegate.errors import Malformed, Refused
 from nodegate.model import ServerTraffic
 from nodegate.views.events import EventRow, EventsDocument
-from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, DaemonDouble, a_verdict, an_iri, served
+from support.daemon.planning import a_server
 
 TEXT = """\
 # HELP nodegate_method_requests_total Calls that the policy let through.

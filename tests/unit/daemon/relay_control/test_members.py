@@ -9,8 +9,7 @@ import pytest
 from nodegate.daemon.relay_control.members import indexing_blocks, members_of
 from nodegate.model import Node, Routing, ServerState
 from nodegate.relay.members import Members
-from support.daemon.daemon_double import a_server
-from support.daemon.planning import facts_of
+from support.daemon.planning import a_server, facts_of
 
 
 def test_a_pool_without_third_parties_lists_the_servers_that_get_requests() -> None:

@@ -7,7 +7,8 @@ from dataclasses import replace
 from nodegate.daemon.scaling.scaler import counts_of, members_of
 from nodegate.model import Instant, Intent, Inventory, Node, ServerTraffic, Snapshot
 from nodegate.planner.scaling.ledger import own_id
-from support.daemon.daemon_double import a_server, running
+from support.daemon.daemon_double import running
+from support.daemon.planning import a_server
 
 OWN = own_id("main", "abc123")
 

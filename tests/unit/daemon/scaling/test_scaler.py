@@ -18,7 +18,8 @@ from nodegate.model import FleetHealth, Instant, Intent, Inventory, Node, NodeHe
 from nodegate.monitoring.telemetry.events import Kind, Severity
 from nodegate.planner.scaling.values import ManagedNode
 from nodegate.settings.sections import Settings
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, running
+from support.daemon.daemon_double import DaemonDouble, a_verdict, running
+from support.daemon.planning import a_server
 
 NOW = Instant(1000.0)
 URL = "http://192.0.2.9:14265"

@@ -51,7 +51,8 @@ from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.settings.alerts import AlertsSettings
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 RULES = fault_rules(AlertsSettings())
 NOW = Instant(T0 + 100)

@@ -32,7 +32,8 @@ from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
 from nodegate.store.losses import loss_of
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 
 def snapshot(*nodes: Node, verdicts: tuple[NodeHealth, ...] = (), **fields: Any) -> Snapshot:

@@ -23,7 +23,8 @@ from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from nodegate.ports.channels import Channel, Document
 from nodegate.settings.sections import Settings
 from support import until
-from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 class Lost(EventStore):

@@ -26,7 +26,8 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.signals import signal_of, signals, unknown, unmeasured
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.settings.alerts import SIGNALS, AlertsSettings
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 NOW = Instant(T0 + 100)
 ALL = frozenset(SIGNALS)

@@ -22,7 +22,8 @@ from nodegate.monitoring.alerting.summaries import (
 )
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.settings.alerts import ALERT_EVENTS, SIGNALS
-from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_verdict, an_iri, running
+from support.daemon.planning import a_server
 
 MAIN = {"main": PoolState(nodes=5, serving=4, outcome=RequestCount(900, 0))}
 

@@ -17,7 +17,8 @@ from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.settings.sections import Settings
 from nodegate.web.api.app import create_app
 from support import until
-from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 CHANNELS = {
     "good": {"kind": "command", "command": ["true"]},

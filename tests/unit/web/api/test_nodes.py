@@ -21,7 +21,8 @@ from nodegate.model import (
     Status,
 )
 from nodegate.web.api.app import create_app
-from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 ROW = {
     "id",

@@ -7,7 +7,8 @@ import httpx
 
 from nodegate import __version__
 from nodegate.model import Change, ChangeKind, Instant, Plan, Snapshot, Status, Withheld
-from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 async def test_the_plan_names_each_change_its_reason_and_what_is_withheld(

@@ -40,7 +40,8 @@ from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from support import until
-from support.daemon.daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, NoEvents, a_verdict, an_iri
+from support.daemon.planning import a_server
 from support.dataplane.access_lines import raw, refused
 
 MANY = 120

@@ -18,7 +18,8 @@ from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.hub import Hub
 from nodegate.web.dashboard.pages import add
 from nodegate.web.dashboard.sessions import Sessions
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 from support.daemon.portal_double import waiting_node
 
 

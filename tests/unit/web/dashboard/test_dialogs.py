@@ -9,7 +9,8 @@ pytest.importorskip("nicegui", reason="the extra `dashboard` is not installed")
 
 from nodegate.model import Intent
 from nodegate.web.dashboard.dialogs import BAN_MINUTES, TIERS, WEIGHTS, _changes, _effect, _out_of_range
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 ROW = {"id": "a", "pool": "main", "intent": Intent.SERVE, "weight": 100, "tier": 1, "ownership": None}
 

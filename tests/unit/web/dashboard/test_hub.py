@@ -10,7 +10,8 @@ from nodegate.web.dashboard import hub as hubs
 from nodegate.web.dashboard.hub import Hub, LiveData
 from nodegate.web.dashboard.sessions import Sessions
 from support import running, until
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 
 
 @pytest.fixture

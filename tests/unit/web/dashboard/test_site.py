@@ -15,7 +15,8 @@ PROGRAM = """
 import asyncio, json, sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.planning import a_server
 from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from nodegate.web.dashboard.mount import Dashboard
