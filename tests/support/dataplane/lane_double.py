@@ -43,12 +43,15 @@ MAX_REPLY_BYTES = 14_336
 
 @dataclass
 class SimulatedNode:
-    """It has `HEAD`, and the next block from `imports_at` on. The guard knows of the height `known`."""
+    """It has `HEAD`, and `new_blocks` more from `imports_at` on. The guard knows of the height `known`."""
 
     name: str
     imports_at: float = NEVER
     indexes_at: float = 0.0
     known: int = HEAD
+    new_blocks: int = 1
+    branch: str = ""
+    """A hexadecimal digit, if it is not on the client's branch. It then has the floor only once it is higher."""
     is_trusted: bool = True
     is_in_lane: bool = True
     is_balanced: bool = True
@@ -60,11 +63,16 @@ class SimulatedNode:
     hangs: bool = False
     lost_probes: int = 0
     """This many of the first probes get no response."""
+    failed_probes: int = 0
+    """This many of the first probes get the status 502."""
     is_reachable: bool = True
     result: bytes = b'{"result":"0x1"}'
     grades: str = ""
     probes: int = 0
     log_checks: int = 0
+
+    def hash(self, height: int) -> str:
+        return f"0x{self.branch}{height:x}"
 
 
 @dataclass
@@ -77,6 +85,7 @@ class LaneDouble:
     open_reads: set[str] = field(default_factory=set)
     is_writing: bool = False
     required: int = 0
+    call_class: str = "read"
     name: str = MAIN_LANE
     time: float = 0.0
     executed: list[str] = field(default_factory=list)
@@ -93,7 +102,7 @@ class LaneDouble:
             newest_block=self.required and REQUIRED_BLOCK + self.required,
         )
         decision = Decision(outcome=Outcome.ALLOWED, limits=AccountLimits(1, 1, 1), allowed=allowed)
-        decision = replace(decision, call=replace(decision.call, lane=self.name))
+        decision = replace(decision, call=replace(decision.call, class_=self.call_class, lane=self.name))
         record = self._record()
         defaults = {name: getattr(record, name) for name in record.__struct_fields__} | {
             "pool": "main",
@@ -124,7 +133,7 @@ class LaneDouble:
         return self.nodes.index(self.node(name)) + 1
 
     def height_of(self, node: SimulatedNode) -> int:
-        return HEAD + (self.time >= node.imports_at)
+        return HEAD + node.new_blocks * (self.time >= node.imports_at)
 
     def _record(self, learned: int | None = None) -> RecordText:
         servers, by_floor, by_block = [], [], []
@@ -139,7 +148,7 @@ class LaneDouble:
             servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
             states = (
                 node.is_preferred,
-                node.known >= self.floor,
+                node.known >= self.floor + bool(node.branch),
                 node.name in self.open_reads,
                 number == 1,
                 node.is_reachable,
@@ -197,19 +206,22 @@ class LaneDouble:
             return None
         name = json.loads(request.body)
         height = self.height_of(node) if name == "latest" else int(name, 16)
-        block = {"number": height, "hash": hex(height)} if height <= self.height_of(node) else None
-        return Response(200, {}, json.dumps(block).encode(), True, self.id_of(node.name), node.name)
+        block = {"number": height, "hash": node.hash(height)} if height <= self.height_of(node) else None
+        status = 502 if node.probes <= node.failed_probes else 200
+        return Response(status, {}, json.dumps(block).encode(), True, self.id_of(node.name), node.name)
 
     async def log_states(self, _pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         def index_of(node: SimulatedNode) -> NodeIndex:
             node.log_checks += 1
-            if node.is_distant and not all(self.node(name).is_distant for name in servers):
+            if node.hangs or (node.is_distant and not all(self.node(name).is_distant for name in servers)):
                 return NodeIndex(IndexState.SLOW)  # a straggler
             height = self.height_of(node) if block == "latest" else int(block, 16)
             if height > self.height_of(node):
                 return NodeIndex(IndexState.ABSENT)
             state = IndexState.INDEXED if self.time >= node.indexes_at else IndexState.LATE
-            return NodeIndex(state if node.has_log_evidence else IndexState.UNKNOWN, height, hex(height))
+            return NodeIndex(
+                state if node.has_log_evidence else IndexState.UNKNOWN, height, node.hash(height)
+            )
 
         return {name: index_of(self.node(name)) for name in servers}
 

@@ -12,9 +12,10 @@ from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.model.call_stats import RetryReason
 from nodegate.model.holdings import Claim, Holdings
 from nodegate.model.lanes import MAIN_LANE
-from nodegate.relay.routing import faults, history
+from nodegate.relay.routing import faults, history, lookups
 from nodegate.relay.routing.context import MAX_WAIT
-from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
+from nodegate.relay.routing.waits import HURRIED_WAIT, SHORT_WAIT
+from support.dataplane.lane_double import HEAD, NEVER, LaneDouble, SimulatedNode
 
 LARGE = b'{"result":"%b"}' % bytes(100_000)
 NULL = b'{"result":null}'
@@ -52,6 +53,18 @@ async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None
     lane = lane_of(5, floor=HEAD + 1)
     lane.node("n3").known = HEAD + 1
     assert (await lane.refer(Cause.FAULT, server="n0", fault="internal")).server_id == lane.id_of("n3")
+
+
+@pytest.mark.parametrize(
+    ("size", "tried", "server"),
+    [(3, "n0=behind", "n2"), (2, "n0=behind", "n0"), (2, "n1=failed n0=older", "n0")],
+)
+async def test_an_internal_error_returns_to_a_lagging_node_only_if_no_other_is_left(
+    size: int, tried: str, server: str
+) -> None:
+    lane = lane_of(size)
+    instruction = await lane.refer(Cause.FAULT, server="n1", fault="internal", tried=tried)
+    assert (instruction.action, instruction.steered_to, lane.time) == (Action.RETRY, server, 0)
 
 
 async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
@@ -118,6 +131,47 @@ async def test_an_older_response_is_checked_again_once_the_clients_other_reads_a
     assert not lane.open_reads
 
 
+async def test_two_failed_probes_do_not_hide_the_only_node_with_the_clients_block() -> None:
+    lane = LaneDouble([SimulatedNode("n0", 0, failed_probes=2), SimulatedNode("n1")], open_reads={"n0"})
+    await lane.refer(Cause.OLDER, server="n1")
+    instruction = await lane.refer(Cause.OLDER, server="n1", is_rechecked=True)
+    assert (lane.floor, instruction.steered_to, lane.time) == (HEAD + 1, "n0", 0)
+
+
+@pytest.mark.parametrize("tried", ["n0=failed", "n0=unsupported", "n0=internal", "n1=behind n0=internal"])
+@pytest.mark.parametrize(("imports_at", "server", "time"), [(0, "n1", 0), (NEVER, "n0", HURRIED_WAIT)])
+async def test_a_call_returns_to_a_node_that_has_failed_it_only_if_no_other_gets_the_clients_block(
+    tried: str, imports_at: float, server: str, time: float
+) -> None:
+    lane = LaneDouble(
+        [SimulatedNode("n0", 0, known=HEAD + 1), SimulatedNode("n1", imports_at)], floor=HEAD + 1
+    )
+    instruction = await lane.refer(Cause.OLDER, server="n1", tried=tried, is_hurried=True, has_executor=True)
+    assert (parse_advice(instruction.advice).server, lane.time) == (server, time)
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_a_client_that_has_left_a_liar_stays_at_its_new_node_and_gives_up_the_false_block(
+    is_trusted: bool,
+) -> None:
+    liar = SimulatedNode("liar", 0, known=HEAD + 1, is_trusted=False, is_in_lane=False, is_balanced=False)
+    lane = LaneDouble(
+        [liar, SimulatedNode("new", is_trusted=is_trusted)], HEAD + 1, is_floor_unconfirmed=True
+    )
+    instruction = await lane.refer(Cause.OLDER, server="new")
+    assert (instruction.action, lane.executed) == (Action.RESPOND, ["new"])
+    assert lane.time == pytest.approx(2.47)  # the first poll after `SHORT_WAIT`
+
+
+@pytest.mark.parametrize(("imports_at", "server", "time"), [(1, "n1", 1.07), (NEVER, "", MAX_WAIT)])
+async def test_a_lagging_nodes_rejection_of_a_write_is_final_only_if_no_node_gets_the_clients_block(
+    imports_at: float, server: str, time: float
+) -> None:
+    lane = LaneDouble([SimulatedNode("n0"), SimulatedNode("n1", imports_at)], HEAD + 1, call_class="write")
+    instruction = await lane.refer(Cause.OLDER, server="n0")
+    assert (instruction.steered_to, instruction.refusal, lane.time) == (server, "", pytest.approx(time))
+
+
 async def test_a_detour_does_not_count_as_a_failure_of_the_node_that_it_returns_to() -> None:
     lane = lane_of(2, floor=HEAD + 1)
     lane.nodes[0].imports_at = 0.1
@@ -170,6 +224,19 @@ async def test_a_lookup_goes_to_the_best_node_that_is_ahead_and_alive(dead: str,
         lane.node(dead).is_balanced = False
     instruction = await lane.refer(Cause.LOOKUP, server="n0", alternatives="4 3", grades="0")
     assert (instruction.steered_to, instruction.is_blameless) == (server, True)
+
+
+@pytest.mark.parametrize(("winner", "time"), [("own", 1.07), ("finder", 1.07), ("", SHORT_WAIT)])
+async def test_an_item_that_only_a_rival_branch_has_is_looked_up_at_the_branch_that_grows_first(
+    winner: str, time: float
+) -> None:
+    lane = LaneDouble([SimulatedNode("own"), SimulatedNode("finder", branch="b")])
+    if winner:
+        lane.node(winner).imports_at = 1
+    tried = "own=behind #3 finder=older"
+    instruction = await lane.refer(Cause.OLDER, server="finder", tried=tried, grades="3", has_executor=True)
+    assert (parse_advice(instruction.advice).server, lane.time) == (winner, pytest.approx(time))
+    assert instruction.refusal == lookups.UNDECIDED
 
 
 @pytest.mark.parametrize(

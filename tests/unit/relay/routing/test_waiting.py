@@ -11,12 +11,13 @@ from nodegate.haproxy.contract.result_rules import ResultRules
 from nodegate.model.holdings import Holdings
 from nodegate.relay.members import Members
 from nodegate.relay.routing.context import MAX_WAIT
-from nodegate.relay.routing.logs import NOT_INDEXED
+from nodegate.relay.routing.logs import NOT_INDEXED, REPEATABLE_REUSE
 from nodegate.relay.routing.probing import PROBE_TIMEOUT
 from nodegate.relay.routing.waits import LOOK_DELAYS, SHORT_WAIT
 from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
 
 LOGS = {"logs_method": "eth_getLogs"}
+BY_HASH = {"body": b'{"blockHash":"%#x"}' % (HEAD + 1), "ticket": "any", "has_executor": True, **LOGS}
 
 
 def lane_of(*imports_at: float, **fields: object) -> LaneDouble:
@@ -116,6 +117,12 @@ async def test_a_writer_whose_own_node_stays_behind_gets_another_one_also_after_
     assert (await lane.refer(Cause.UNDECIDED)).ahead == "n1"
 
 
+async def test_a_write_is_sent_although_no_node_gets_its_clients_block() -> None:
+    lane = lane_of(NEVER, NEVER, floor=HEAD + 1, call_class="write")
+    instruction = await lane.refer(Cause.UNDECIDED)
+    assert (instruction.ahead, instruction.refusal, lane.time) == ("-", "", MAX_WAIT)
+
+
 async def test_a_block_that_no_node_has_is_given_up_after_its_hold() -> None:
     lane = lane_of(NEVER, NEVER, floor=HEAD + 1)
     while (await lane.refer(Cause.UNDECIDED)).refusal:
@@ -174,10 +181,59 @@ async def test_logs_come_only_from_a_node_that_has_indexed_them(indexes_at: list
     assert instruction.has_late_node == bool(max(indexes_at))
 
 
-async def test_a_range_up_to_latest_is_repeated_up_to_a_block_that_arrived_after_the_check() -> None:
+async def test_logs_by_hash_avoid_the_nodes_that_lack_the_block_at_the_check() -> None:
+    lane = lane_of(NEVER, NEVER, 0)
+    instruction = await lane.refer(Cause.UNDECIDED, **BY_HASH)
+    assert (instruction.ahead, instruction.unindexed, lane.time) == ("n2", " n0 n1 ", 0)
+
+
+@pytest.mark.parametrize(
+    ("is_leader_slow", "outcome"), [(False, ("n1", "", 1)), (True, ("", NOT_INDEXED, 1 + MAX_WAIT))]
+)
+async def test_logs_by_hash_are_discarded_if_their_node_has_got_the_block_since_the_check(
+    is_leader_slow: bool, outcome: tuple[str, str, float]
+) -> None:
+    """The block is no node's head. Without the leader, the check does not show that the other node is behind."""
+    lane = LaneDouble([SimulatedNode("n0", 1), SimulatedNode("n1", 0, new_blocks=2, hangs=is_leader_slow)])
+    checked = await lane.refer(Cause.UNDECIDED, **BY_HASH)
+    lane.time, lane.nodes[0].indexes_at = 1, NEVER
+    gap = await lane.refer(Cause.RANGE, server="n0", indexed=checked.indexed, text=b"[]", **BY_HASH)
+    assert (gap.action, gap.has_late_node) == (Action.REPEAT, True)
+    repeat = await lane.refer(Cause.UNDECIDED, tried=gap.tried, **BY_HASH)
+    assert (repeat.ahead, repeat.refusal, lane.time) == outcome
+
+
+@pytest.mark.parametrize(("branch", "action"), [("", Action.PROCEED), ("b", Action.REPEAT)])
+async def test_a_range_is_repeated_if_a_reorg_replaces_its_last_block_after_the_check(
+    branch: str, action: Action
+) -> None:
+    lane = lane_of(NEVER, required=HEAD)
+    checked = await lane.refer(Cause.UNDECIDED, **LOGS)
+    lane.nodes[0].branch = branch
+    instruction = await lane.refer(
+        Cause.RANGE, server="n0", indexed=checked.indexed, has_executor=True, **LOGS
+    )
+    assert instruction.action is action
+
+
+@pytest.mark.parametrize(("pause", "checks"), [(REPEATABLE_REUSE - 1, 1), (REPEATABLE_REUSE, 2)])
+async def test_a_further_range_up_to_a_recently_checked_block_costs_one_probe(
+    pause: float, checks: int
+) -> None:
+    lane = lane_of(NEVER, NEVER, required=HEAD)
+    for lane.time in (0, pause):
+        checked = await lane.refer(Cause.UNDECIDED, ahead="n0", has_executor=True, **LOGS)
+    await lane.refer(Cause.RANGE, server="n0", indexed=checked.indexed, has_executor=True, **LOGS)
+    assert [(node.log_checks, node.probes) for node in lane.nodes] == [(checks, 1), (checks, 0)]
+
+
+@pytest.mark.parametrize("indexes_at", [0, NEVER])
+async def test_a_range_up_to_latest_is_repeated_up_to_a_block_that_arrived_after_the_check(
+    indexes_at: float,
+) -> None:
     lane = lane_of(1.0)
     checked = await lane.refer(Cause.UNDECIDED, ticket="any", **LOGS)
-    lane.time = 1.0
+    lane.time, lane.nodes[0].indexes_at = 1.0, indexes_at
     text = b'{"result":[{"blockNumber":"%b"}]}' % hex(HEAD + 1).encode()
     instruction = await lane.refer(
         Cause.RANGE, server="n0", indexed=checked.indexed, text=text, has_executor=True, **LOGS
