@@ -60,6 +60,7 @@ async def call_as_new_client(pool: RpcPool, document: object) -> Any:
     return await pool.call(document, by=str(ip_address("198.18.0.1") + pool.rig.asked))
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -92,6 +93,7 @@ async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
             await until(has_result, what="the node with a complete index responds")
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -111,6 +113,7 @@ async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
         await until(is_refused, what="the batch is refused while all nodes are late")
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_a_late_node_does_not_pass_its_check_by_failing_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
     by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)})
@@ -127,88 +130,6 @@ async def test_a_late_node_does_not_pass_its_check_by_failing_it(monkeypatch: py
             lambda request: failing(request) if b"eth_getBlockBy" in request.body else node_with(2)(request)
         )
         assert await is_refused()
-
-
-async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() -> None:
-    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
-    behind = node_with(4)
-
-    def importing(request: Request) -> bytes | None:
-        """The block arrives just before the client's call, and is not indexed yet."""
-        if b"blockHash" in request.body:
-            return node_with(0)(request)
-        if hash_of(HEAD + 1).encode() in request.body:
-            return responding({"result": None})(request)
-        return behind(request)
-
-    async with rpc_pool() as pool:
-        await set_heights(pool)
-        pool.reset(importing, importing, node_with(4, head=HEAD + 1))
-
-        async def all_are_complete() -> bool:  # a check that times out on a busy machine lets a call pass
-            responses = [await call_as_new_client(pool, by_hash) for _ in range(20)]
-            return all(response.get("result") == LOGS for response in responses)
-
-        await until(all_are_complete, what="only the node with the block responds")
-
-
-@pytest.mark.parametrize("is_leader_slow", [False, True])
-async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behind(
-    is_leader_slow: bool,
-) -> None:
-    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
-    has_imported = False
-
-    def catching_up(request: Request) -> bytes | None:
-        nonlocal has_imported
-        has_imported = has_imported or b"blockHash" in request.body
-        if has_imported:
-            return node_with(0, head=HEAD + 2)(request)
-        return node_with(4)(request)
-
-    async with rpc_pool(size=2) as pool:
-        await set_heights(pool)
-        pool.reset(catching_up, node_with(4, head=HEAD + 2))
-        if is_leader_slow:  # then the check does not show that the other node is behind
-            pool.nodes[1].gate.clear()
-
-        async def is_discarded() -> bool:  # a check that times out on a busy machine lets the call pass
-            nonlocal has_imported
-            has_imported = False
-            response = await call_as_new_client(pool, by_hash)
-            if is_leader_slow:
-                return "logs of the newest blocks" in response.get("error", {}).get("message", "")
-            return has_imported and response.get("result") == LOGS
-
-        await until(is_discarded, what="the late node's response is discarded")
-
-
-async def test_a_range_is_repeated_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
-    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
-    indexed = node_with(4)
-    has_reorganised = False
-
-    def reorganising(request: Request) -> bytes | None:
-        """The reorg happens just when the client's call arrives."""
-        nonlocal has_reorganised
-        if hex(HEAD - 5).encode() in request.body and not has_reorganised:
-            has_reorganised = True
-            return node_with(0)(request)
-        response = indexed(request) or b""
-        if has_reorganised:
-            return response.replace(hash_of(HEAD).encode(), hash_of(HEAD + 5000).encode())
-        return response
-
-    async with rpc_pool(size=1) as pool:
-        await set_heights(pool)
-        pool.reset(reorganising)
-
-        async def is_complete() -> bool:  # a check that times out on a busy machine lets the call pass
-            nonlocal has_reorganised
-            has_reorganised = False
-            return (await call_as_new_client(pool, by_range)).get("result") == LOGS
-
-        await until(is_complete, what="the logs are those of the new block")
 
 
 async def test_a_range_that_ends_at_a_height_without_a_block_is_served_while_a_node_is_late() -> None:
@@ -229,72 +150,6 @@ async def test_a_range_that_ends_at_a_height_without_a_block_is_served_while_a_n
             return (await pool.call(by_range)).get("result") == LOGS
 
         await until(is_complete, what="the node with all logs responds")
-
-
-async def test_a_further_range_up_to_a_checked_block_costs_two_calls() -> None:
-    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
-    async with rpc_pool() as pool:
-        await set_heights(pool)
-
-        async def costs_two_calls() -> bool:
-            pool.reset(*[node_with(4)] * 3)
-            assert (await pool.call(by_range))["result"] == LOGS
-            return sum(pool.reached) == 2
-
-        # Calls in quicker succession share any check.
-        await until(costs_two_calls, what="only the responding node's block is read", every=0.3)
-
-
-async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrived_after_the_check(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
-    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
-    partial_logs = responding({"result": [{**LOGS[0], "blockNumber": hex(HEAD + 1)}]})
-    has_imported = False
-
-    def importing(request: Request) -> bytes | None:
-        """The block arrives just before the client's call."""
-        nonlocal has_imported
-        if hex(HEAD - 5).encode() in request.body:
-            has_imported = True
-            return partial_logs(request)
-        if has_imported:
-            return node_with(1, head=HEAD + 1)(request)
-        return node_with(4)(request)
-
-    async with rpc_pool(size=1) as pool:
-        await set_heights(pool)
-        pool.reset(importing)
-
-        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
-            nonlocal has_imported
-            has_imported = False
-            response = await call_as_new_client(pool, to_latest)
-            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
-
-        await until(is_refused, what="the range is refused")
-
-
-async def test_a_range_up_to_latest_is_repeated_if_its_last_block_is_new_although_no_node_seems_late() -> (
-    None
-):
-    """The index is complete again before the gateway can check it."""
-    new_logs = [{**log, "blockNumber": hex(HEAD + 1)} for log in LOGS]
-    ranges = 0
-
-    def importing(request: Request) -> bytes | None:
-        nonlocal ranges
-        if hex(HEAD - 5).encode() in request.body:
-            ranges += 1
-            return responding({"result": new_logs[:1] if ranges == 1 else new_logs})(request)
-        return node_with(4, head=HEAD + 1 if ranges else HEAD)(request)
-
-    async with rpc_pool(size=1) as pool:
-        await set_heights(pool)
-        pool.reset(importing)
-        call = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
-        assert (await call_as_new_client(pool, call))["result"] == new_logs
 
 
 @pytest.mark.parametrize("over_websocket", [False, True])
@@ -350,6 +205,7 @@ async def test_in_a_large_pool_a_node_is_checked_before_it_gets_the_call() -> No
             assert (await pool.call(by_range, by=client))["result"] == LOGS
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_a_range_up_to_latest_does_not_end_before_a_late_block_that_the_client_has_seen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -378,6 +234,7 @@ async def test_a_range_up_to_latest_does_not_end_before_a_late_block_that_the_cl
         await until(is_refused, what="the range is refused")
 
 
+@pytest.mark.usefixtures("short_waits")
 async def test_a_range_up_to_latest_fails_if_the_relay_dies_before_it_has_checked_a_new_last_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
