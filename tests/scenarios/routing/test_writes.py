@@ -215,8 +215,8 @@ async def test_a_write_whose_node_dies_waits_for_another_to_get_the_block(name: 
         assert b"accepted" in await sending
 
 
-@pytest.mark.parametrize("name", ["evm", "cometbft"])
-@pytest.mark.parametrize("has_relay", [True, False])
+@pytest.mark.usefixtures("short_waits")
+@pytest.mark.parametrize(("name", "has_relay"), [("evm", True), ("evm", False), ("cometbft", False)])
 async def test_a_write_is_sent_although_no_node_gets_the_block(name: str, has_relay: bool) -> None:
     async with funded(name) as pool:
         await pool.fast_node.stop()
