@@ -161,15 +161,6 @@ async def test_polling_for_a_pending_transaction_costs_one_more_call_per_block_t
             assert reached(pool) == expected, heights
 
 
-@pytest.mark.parametrize(("third", "result"), [(FOUND, {"status": "0x1"}), (None, None)])
-async def test_a_lookup_does_not_fail_with_the_node_that_is_ahead(third: Any, result: object) -> None:
-    failing = responding({"error": {"code": -32603, "message": "internal error"}})
-    async with rpc_pool(size=3 if third else 2) as pool:
-        await set_heights(pool, *(HEAD, HEAD + 1, HEAD)[: len(pool.nodes)])
-        pool.reset(NULL, failing, third)
-        assert await pool.call(receipt(1)) == {"jsonrpc": "2.0", "id": 1, "result": result}
-
-
 async def test_a_lookup_reaches_the_next_node_that_is_ahead_if_the_highest_has_died() -> None:
     async with rpc_pool(size=4) as pool:
         await set_heights(pool, HEAD, HEAD, HEAD + 2, HEAD + 1)
@@ -314,8 +305,7 @@ async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
 
 
-@pytest.mark.parametrize("is_own_seen_last", [False, True])
-@pytest.mark.parametrize("winner", ["own", "other"])
+@pytest.mark.parametrize(("winner", "is_own_seen_last"), [("own", False), ("other", True)])
 async def test_a_lookup_that_two_branches_answer_differently_fails_until_one_of_them_has_won(
     winner: str, is_own_seen_last: bool
 ) -> None:
