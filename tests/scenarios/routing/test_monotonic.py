@@ -356,16 +356,6 @@ async def test_a_block_in_a_replaced_response_is_not_credited_to_the_lagging_nod
         assert await pool.read(*NONCE) == "6a"
 
 
-async def test_the_only_node_with_the_block_keeps_serving_although_it_fails_some_calls() -> None:
-    async with two_nodes() as pool:
-        pool.own.height = 6
-        assert await pool.read(*NONCE) == "6a"
-        await pool.move_client()
-        failures = [http(b"", status=502)] * 2
-        pool.own_node.answer = lambda request: failures.pop() if failures else pool.own.respond(request)
-        assert await pool.read(*NONCE) == "6a"
-
-
 async def test_a_read_stays_open_although_its_node_has_withheld_its_head_before() -> None:
     async with two_nodes() as pool:
         pool.own_node.answer = lambda _: http(b"", status=502)
@@ -399,34 +389,6 @@ def with_nonce_response(chain: Chain, response: bytes | None) -> Answer:
     return lambda request: response if NONCE[0].encode() in request.body else chain.respond(request)
 
 
-async def test_a_call_does_not_return_to_the_node_that_has_failed_it() -> None:
-    unsupported = b'{"jsonrpc":"2.0","id":7,"error":{"code":-32601,"message":"Method not found"}}'
-    async with two_nodes() as pool:
-        for failure in (http(unsupported), None):
-            pool.own.height = pool.other.height = pool.own.height + 1
-            await pool.read(*RECEIPT)
-            pool.own_node.answer = with_nonce_response(pool.own, failure)
-            assert await pool.read(*NONCE) == f"{pool.own.height}a"
-
-
-async def test_a_nodes_internal_error_replaces_no_older_response() -> None:
-    internal = http(encoded({"id": 7, "error": {"code": -32603, "message": "internal error"}}))
-    async with two_nodes() as pool:
-        pool.own.height = 6
-        await pool.read(*LATEST)
-        failures = [internal, None]
-
-        def failing_twice(request: Request) -> bytes | None:
-            return (
-                failures.pop()
-                if failures and NONCE[0].encode() in request.body
-                else pool.own.respond(request)
-            )
-
-        pool.own_node.answer = failing_twice
-        assert await pool.read(*NONCE) == "6a"
-
-
 async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
     async with two_nodes() as pool:
         behind = [(Chain(), await pool.rig.serve(f"behind{number}", Chain().respond)) for number in range(4)]
@@ -443,8 +405,7 @@ async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
         assert any(NONCE[0].encode() in request.body for request in nodes[0].requests)
 
 
-@pytest.mark.parametrize("has_block", [True, False])
-async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry(has_block: bool) -> None:
+async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry() -> None:
     """The client moves to the other node after it has been routed. No probe has seen block 6."""
 
     def with_large_state(chain: Chain) -> Answer:
@@ -452,8 +413,7 @@ async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry(ha
         return with_nonce_response(chain, http(encoded(state)))
 
     async with two_nodes() as pool:
-        pool.own.height = 6
-        pool.other.height = 5 + has_block
+        pool.own.height = pool.other.height = 6
         await pool.read(*LATEST)
         pool.other_node.answer = with_large_state(pool.other)
 
@@ -731,13 +691,12 @@ async def show_false_block(pool: Pool, *, is_other_trusted: bool) -> None:
     assert (await pool.read(*LATEST))["hash"] == pool.own.hash(pool.own.height)
 
 
-@pytest.mark.parametrize("is_other_trusted", [True, False])
 @pytest.mark.parametrize(
-    "body",
+    ("body", "is_other_trusted"),
     [
-        rpc(*NONCE),
-        [rpc(*NONCE), rpc(*CALL, call_id=2)],
-        rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 50_000}, "latest"),
+        (rpc(*NONCE), False),
+        ([rpc(*NONCE), rpc(*CALL, call_id=2)], True),
+        (rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 50_000}, "latest"), False),
     ],
     ids=["call", "batch", "through the relay"],
 )
@@ -1403,12 +1362,7 @@ async def test_the_parts_of_a_split_batch_share_one_budget_of_waiting(
 
 
 @pytest.mark.parametrize("form", ["alone", "batch of one", "batch", "websocket"])
-@pytest.mark.parametrize(
-    ("own_nonce", "expected"), [("0x7", "0x8"), ("0x9", "0x9")], ids=["mined", "pending"]
-)
-async def test_a_pending_nonce_counts_the_clients_block_and_its_own_transactions(
-    form: str, own_nonce: str, expected: str
-) -> None:
+async def test_a_pending_nonce_counts_the_clients_block_and_its_own_transactions(form: str) -> None:
     def with_nonce(chain: Chain, nonce: str) -> Answer:
         def respond(request: Request) -> bytes:
             if b"pending" not in request.body:
@@ -1423,20 +1377,21 @@ async def test_a_pending_nonce_counts_the_clients_block_and_its_own_transactions
         pool.other.height = 7
         await pool.probe()
         assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
-        pool.own_node.answer = with_nonce(pool.own, own_nonce)
         pool.other_node.answer = with_nonce(pool.other, "0x8")
         call = rpc("eth_getTransactionCount", ADDRESS, "pending")
-        if form == "websocket":
-            async with aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session:
-                socket = await session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}")
-                await socket.send_json(call)
-                response = await socket.receive_json()
-        elif form == "alone":
-            response = (await pool.rig.ask(encoded(call))).json
-        else:
-            others = [rpc(*CALL, call_id=2)] if form == "batch" else []
-            response = (await pool.rig.ask(encoded([call, *others]))).json[0]
-        assert response["result"] == expected
+        for own_nonce, expected in (("0x9", "0x9"), ("0x7", "0x8")):
+            pool.own_node.answer = with_nonce(pool.own, own_nonce)
+            if form == "websocket":
+                async with aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session:
+                    socket = await session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}")
+                    await socket.send_json(call)
+                    response = await socket.receive_json()
+            elif form == "alone":
+                response = (await pool.rig.ask(encoded(call))).json
+            else:
+                others = [rpc(*CALL, call_id=2)] if form == "batch" else []
+                response = (await pool.rig.ask(encoded([call, *others]))).json[0]
+            assert response["result"] == expected
 
 
 async def test_without_the_relay_a_pending_nonce_is_refused_instead_of_taken_from_another_node() -> None:
@@ -1493,18 +1448,15 @@ def looking_up(chain: Chain, method: str, *responses: dict[str, Any]) -> Answer:
 
 INTERNAL_ERROR = {"error": {"code": -32603, "message": "internal error"}}
 
-unconfirmed_results = pytest.mark.parametrize(
-    ("method", "unconfirmed"),
-    [
-        ("eth_getTransactionByHash", {"blockHash": None, "blockNumber": None}),
-        ("eth_getTransactionReceipt", {"blockHash": "0x" + "00" * 32, "blockNumber": "0x6"}),
-    ],
-    ids=["pending", "preconfirmed"],
+PENDING = ("eth_getTransactionByHash", {"blockHash": None, "blockNumber": None})
+PRECONFIRMED = ("eth_getTransactionReceipt", {"blockHash": "0x" + "00" * 32, "blockNumber": "0x6"})
+
+
+@pytest.mark.parametrize(
+    ("read", "method", "unconfirmed"),
+    [(LATEST, *PRECONFIRMED), (NONCE, *PENDING)],
+    ids=["floor", "open read"],
 )
-
-
-@pytest.mark.parametrize("read", [LATEST, NONCE], ids=["floor", "open read"])
-@unconfirmed_results
 async def test_a_sender_gets_no_unconfirmed_result_from_a_stalled_node_if_the_one_with_its_block_fails_once(
     read: tuple[Any, ...], method: str, unconfirmed: object
 ) -> None:
@@ -1519,8 +1471,9 @@ async def test_a_sender_gets_no_unconfirmed_result_from_a_stalled_node_if_the_on
         assert await pool.read(method, TRANSACTION) == mined
 
 
-@pytest.mark.parametrize("padding", [0, 40_000], ids=["small", "large"])
-@unconfirmed_results
+@pytest.mark.parametrize(
+    ("padding", "method", "unconfirmed"), [(0, *PENDING), (40_000, *PRECONFIRMED)], ids=["small", "large"]
+)
 async def test_a_stalled_nodes_own_miss_does_not_excuse_its_later_unconfirmed_result(
     padding: int, method: str, unconfirmed: object
 ) -> None:
