@@ -56,13 +56,20 @@ class LedgerFile:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._ledgers: dict[str, Ledger] | None = None
+        self.fault = ""
+        """Why the file cannot be read."""
 
     async def load(self) -> None:
         """Read the file once. Raises Unavailable if it is unreadable, and BadDocument if it is damaged: it is the only
         record of the started nodes, which cost money."""
         if self._ledgers is None:
             parse = partial(read_ledgers, file=str(self._file))
-            self._ledgers = await asyncio.to_thread(kept.load, self._file, parse) or {}
+            try:
+                self._ledgers = await asyncio.to_thread(kept.load, self._file, parse) or {}
+            except NodegateError as error:
+                self.fault = f"autoscaling has stopped: {error}"
+                raise
+            self.fault = ""
 
     def ledger(self, pool: str) -> Ledger:
         """The pool's ledger; an empty one before anything was done."""
@@ -203,6 +210,10 @@ class Scaler:
             else:
                 await self._act(facts, decision)
 
+    @property
+    def faults(self) -> tuple[str, ...]:
+        return (self._ledgers.fault,) if self._ledgers.fault else ()
+
     def document(self) -> ScalingDocument:
         return ScalingDocument(pools=tuple(self._row(pool, rules) for pool, rules in self.pools.items()))
 
@@ -210,7 +221,7 @@ class Scaler:
 
     def _facts(self, pool: str, rules: ScalingSettings) -> ScalingFacts:
         snapshot = self.context.snapshot()
-        blind = blocked_reason(snapshot) or self.isolation()
+        blind = self._ledgers.fault or blocked_reason(snapshot) or self.isolation()
         if not blind and not self._kind(pool):
             blind = f"the pool has no node yet and no kind: set pools.{pool}.kind"
         return ScalingFacts(

@@ -337,7 +337,7 @@ class Daemon:
 
     def _storage_faults(self) -> tuple[str, ...]:
         faults = [*self.disk.faults, *self.driver.storage_faults()]
-        for owner in (self.quotas, self.api_keys, self.chains, self.histories):
+        for owner in (self.quotas, self.api_keys, self.chains, self.histories, self.scaler):
             faults += owner.faults
         faults += (fault for part in self.parts for fault in part.faults())
         faults += (*self.reconciler.consensus.faults, *self.reconciler.members.faults)

@@ -58,6 +58,20 @@ class Scene:
         )
 
 
+async def test_a_damaged_ledger_is_reported_until_it_is_moved_away(tmp_path: Path) -> None:
+    file = tmp_path / "scaling.json"
+    file.write_text("damaged")
+    scaler = Scene(tmp_path, "exit 1", {"dry_run": True}).scaler
+    with pytest.raises(BadDocument):
+        await scaler.tick()
+    (fault,) = scaler.faults
+    assert str(file) in fault
+    assert fault in scaler.document().pools[0].why
+    file.unlink()
+    await scaler.tick()
+    assert scaler.faults == ()
+
+
 async def test_a_started_node_is_registered_and_emits_an_event(tmp_path: Path) -> None:
     scene = Scene(tmp_path, f"echo '{json.dumps({'url': URL})}'")
     await scene.scaler.tick()
