@@ -50,6 +50,6 @@ Every handler keeps these invariants:
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 16
+REVISION = 17
 """The revision of the relay's interface: its sockets and headers. Raise it when HAProxy or the daemon needs something
 new from the relay. The daemon replaces a running relay of another revision, even if it has the same version."""

@@ -177,6 +177,23 @@ async def test_a_slow_payment_goes_to_a_volunteer_once_if_the_trusted_node_dies_
         assert (await payments, pool.volunteers_calls) == ([""] * len(forms), len(forms))
 
 
+@by_api
+@pytest.mark.parametrize("trusted", [1, 2])
+async def test_a_trusted_node_that_loses_a_payment_gets_it_once(
+    call: Call, forms: Sequence[str], trusted: int
+) -> None:
+    states = {"dropping": "dropping", "proxied": "bad gateway"}
+    policy = call.policy(is_preferred=True)
+    async with pools_of(call, policy, list(states), trusted=trusted, may_drop=True) as (_, pools):
+        for name, pool in pools.items():
+            for node in pool.nodes[:trusted]:
+                await node.enter(states[name])
+            for count, (client, form) in enumerate(zip(pool.other_clients, forms, strict=False), 1):
+                assert await pool.error_of(client, form) == ""
+                calls = [node.ailment.calls for node in pool.nodes[:trusted]]
+                assert (calls, pool.volunteers_calls) == ([count] * trusted, count), (name, form)
+
+
 async def test_a_burst_does_not_queue_at_a_full_trusted_node() -> None:
     async with one_pool(DRY_RUN_CALL, "classes.heavy.concurrency = 3\n") as (_, pool):
         await pool.congest(lambda _: 2.0)

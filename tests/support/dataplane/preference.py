@@ -17,7 +17,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.model import Seconds
 from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, declared, ids, quick_lab
-from support.nodes.ailing import AilingNode, ailing_node
+from support.nodes.ailing import AilingNode, ailing_node, dropping_link
 from support.nodes.grpcnode import EXECUTION, SERVICE, grpc
 from support.nodes.iota_wallet import Wallet
 
@@ -238,9 +238,16 @@ def _checked(text: str, status: int = 200) -> Any:
 
 @asynccontextmanager
 async def pools_of(
-    call: Call, policy: str, pool_names: Sequence[str], ailing: str = "", trusted: int = 1
+    call: Call,
+    policy: str,
+    pool_names: Sequence[str],
+    ailing: str = "",
+    trusted: int = 1,
+    *,
+    may_drop: bool = False,
 ) -> AsyncIterator[tuple[Gateway, dict[str, Pool]]]:
-    """One gateway with these pools. Their nodes can fail the call, or else the method `ailing`."""
+    """One gateway with these pools. Their nodes can fail the call, or else the method `ailing`. With `may_drop`, trusted
+    nodes also have the state `dropping`."""
     async with AsyncExitStack() as stack:
         lab = await stack.enter_async_context(quick_lab(interval=Seconds(0.5)))
         session = await stack.enter_async_context(ClientSession(connector=TCPConnector(limit=0)))
@@ -251,6 +258,8 @@ async def pools_of(
             pools[name] = Pool(
                 name, call, [await stack.enter_async_context(each) for each in starting], session, trusted
             )
+            for node in pools[name].nodes[:trusted] if may_drop else ():
+                await stack.enter_async_context(dropping_link(node))
         tables = "".join(pool.toml() for pool in pools.values())
         gateway = Gateway(toml=SETTINGS + tables)
         (gateway.home / "policy.toml").write_text(policy)

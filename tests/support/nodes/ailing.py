@@ -11,12 +11,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Any
+from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from nodegate.lab import http1
 from nodegate.lab.lab import Lab
 from nodegate.lab.outcomes import rpc_error_response
+from nodegate.relay.tasks import cancel_all
 from support import free_port
 from support.nodes.grpcnode import CHAIN, EXECUTION, MESSAGES, SERVICE, grpc
 
@@ -32,6 +34,14 @@ class Failure(Enum):
     INTERNAL = auto()
     RATE_LIMIT = auto()
     BUSY = auto()
+    BAD_GATEWAY = auto()
+
+
+_FAILURES = {
+    "erroring": Failure.INTERNAL,
+    "rate-limiting": Failure.RATE_LIMIT,
+    "bad gateway": Failure.BAD_GATEWAY,
+}
 
 
 @dataclass
@@ -59,10 +69,8 @@ class Ailment:
                 await asyncio.sleep(self.delay(request))
             case "hung":
                 await asyncio.Event().wait()
-            case "erroring":
-                return Failure.INTERNAL
-            case "rate-limiting":
-                return Failure.RATE_LIMIT
+            case state if state in _FAILURES:
+                return _FAILURES[state]
             case "full" if self._core.locked():
                 return Failure.BUSY
             case "full":
@@ -108,10 +116,47 @@ async def ailing_node(lab: Lab, kind: str, name: str, call: str) -> AsyncIterato
         ailment.stop()
 
 
+@asynccontextmanager
+async def dropping_link(node: AilingNode) -> AsyncIterator[None]:
+    """Put a proxy before the node. In the state `dropping`, it resets each connection on which the call arrives."""
+    port, ailment = urlsplit(node.url).port, node.ailment
+    tasks: set[asyncio.Task[Any]] = set()
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_request: bool) -> None:
+        while data := await reader.read(65_536):
+            if is_request and ailment.state == "dropping" and ailment.call.encode() in data:
+                ailment.calls += 1
+                break
+            writer.write(data)
+        raise ConnectionResetError
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        tasks.add(asyncio.current_task())
+        from_node, to_node = await asyncio.open_connection("127.0.0.1", port)
+        try:
+            async with asyncio.TaskGroup() as both:
+                both.create_task(copy(reader, to_node, is_request=True))
+                both.create_task(copy(from_node, writer, is_request=False))
+        except* (ConnectionError, asyncio.CancelledError):
+            pass
+        finally:
+            writer.transport.abort()
+            to_node.transport.abort()
+
+    server = await asyncio.start_server(forward, "127.0.0.1", free_port())
+    node.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    try:
+        yield
+    finally:
+        server.close()
+        await cancel_all(tasks)
+
+
 _RPC_ERRORS = {
     Failure.INTERNAL: (200, -32603, "Internal error"),
     Failure.RATE_LIMIT: (429, -32005, "Too many requests"),
     Failure.BUSY: (503, -32009, "Server is busy"),
+    Failure.BAD_GATEWAY: (502, -32000, "Bad gateway"),
 }
 
 
@@ -150,6 +195,7 @@ async def _grpc_node(_: Lab, kind: str, name: str, ailment: Ailment) -> AsyncIte
         Failure.INTERNAL: grpc.StatusCode.INTERNAL,
         Failure.RATE_LIMIT: grpc.StatusCode.RESOURCE_EXHAUSTED,
         Failure.BUSY: grpc.StatusCode.UNAVAILABLE,
+        Failure.BAD_GATEWAY: grpc.StatusCode.UNAVAILABLE,
     }
 
     async def respond(context: Any, message: bytes) -> bytes:
@@ -192,6 +238,7 @@ _GRAPHQL_ERRORS = {
     Failure.INTERNAL: (200, "INTERNAL_SERVER_ERROR"),
     Failure.RATE_LIMIT: (429, "TOO_MANY_REQUESTS"),
     Failure.BUSY: (503, "UNAVAILABLE"),
+    Failure.BAD_GATEWAY: (502, "BAD_GATEWAY"),
 }
 
 

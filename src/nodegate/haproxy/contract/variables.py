@@ -356,7 +356,7 @@ class Var(StrEnum):
     OVERDUE = "txn.overdue"
     """Milliseconds since the hedge timer expired; negative before that."""
     UNBUFFERED = "txn.unbuffered"
-    """Set if the request may exceed HAProxy's buffer, so that only the relay can retry it."""
+    """Set if only the relay can retry the request, as when it may exceed HAProxy's buffer."""
     MOVED = "txn.moved"
     """Set if the request was slow, and failed over to a second node."""
 

@@ -69,6 +69,8 @@ def _can_take(ctx: RoutingContext, server: str) -> bool:
 
 async def _to_trusted(ctx: RoutingContext, server: str) -> Instruction | None:
     """Send the attempt to `server`, or to any trusted one if that is empty, once it has the client's floor."""
+    if ctx.has_failed(server):
+        return _NO_NODE
     usable = sorted(floors.usable_nodes(ctx), key=lambda node: (not node.is_home, not node.has_floor))
     server = server or next((node.server for node in usable if node.is_trusted and not ctx.attempts), "")
     if ctx.is_tried(server) or not _can_take(ctx, server):

@@ -43,6 +43,9 @@ _ACL = "prefers_trusted"
 
 _STRICT_ACL = "needs_trusted"
 
+NAMES_TRUSTED_NODE = (f"var({Var.PREFERENCE})", "-m", "beg", f"{Preference.TRUSTED} ")
+"""The test whether the relay has named the trusted node that is to get this attempt."""
+
 _NEEDS_TRUSTED = (f"var({Var.TRUST})", "-m", "str", TrustNeed.ONLY)
 
 
@@ -70,7 +73,7 @@ def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
     if gateway.mixed:
         yield words("acl", _STRICT_ACL, *_NEEDS_TRUSTED)
         # The relay's attempt at a named trusted node ends with the last such node, because the relay makes the next.
-        yield words("acl", _STRICT_ACL, f"var({Var.PREFERENCE})", "-m", "beg", f"{Preference.TRUSTED} ")
+        yield words("acl", _STRICT_ACL, *NAMES_TRUSTED_NODE)
         yield words("acl", _ACL, f"var({Var.PREFERENCE})", "-m", "beg", Preference.TRUSTED)
     all_hide = gateway.hiding_credentials == gateway.with_trusted_backends
     if gateway.hiding_credentials and all_hide:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from nodegate.haproxy.config.backend.credentials import NAMES_TRUSTED_NODE
 from nodegate.haproxy.config.backend.writers import PREFERRED_WRITE
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -110,9 +111,13 @@ def backend(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) -> Bac
 def lane_lines(*, is_trusted: bool) -> Iterator[Words]:
     """Yield the rules that mark a diverted request, and save the key of the client's sticky session.
 
-    - `is_trusted`: the backend has no third parties, so no request can return to one."""
+    - `is_trusted`: the backend has no third parties, so no request can return to one. It leaves the retries of an
+      attempt at a named node to the relay. HAProxy's own would return to a node that has just lost the call."""
     own_key = f"var({Var.HASH_KEY})"
-    if not is_trusted:
+    if is_trusted:
+        yield set_var(Var.UNBUFFERED, "int(1)", *cond(*NAMES_TRUSTED_NODE))
+        yield words("http-request", "disable-l7-retry", "if", *cond(*NAMES_TRUSTED_NODE))
+    else:
         last_write = f"{own_key},concat({PREFERRED_WRITE}|,{Var.POOL}),nodegate_last_write"
         # The gateway's own calls have no arrival time, and pinned requests need the node that the relay has chosen.
         is_routable = (*if_found(Var.ARRIVAL), *unless_found(Var.PINNED), *unless_found(Var.PREFERENCE))
