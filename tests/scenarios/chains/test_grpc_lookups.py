@@ -17,7 +17,7 @@ from support import TEST_TIMEOUT, new_address, until
 from support.daemon.relay_outage import cut_off_relay
 from support.gateway import QUICK, Gateway, ids
 from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, ExecutingNode, PruningNode, executed, grpc
-from support.sharing import ON_FILE_LOOP, per_file
+from support.sharing import ON_FILE_LOOP, per_case, per_file
 from support.site import MAX_CANDIDATES, Site, site, volunteered
 
 pytestmark = [pytest.mark.scenario, ON_FILE_LOOP]
@@ -108,6 +108,14 @@ async def shipped() -> AsyncIterator[Site]:
         yield started
 
 
+@per_case
+async def unshared() -> AsyncIterator[Site]:
+    """For a case that stops the relay, or has a node that is behind. A gateway that has watched the chain for a while may
+    take that node for frozen."""
+    async with site(toml=SETTINGS) as started:
+        yield started
+
+
 @per_file
 async def unpreferring() -> AsyncIterator[Site]:
     """Its volunteers get executions."""
@@ -138,13 +146,13 @@ async def pool(shared: Site, nodes: Sequence[ExecutingNode]) -> AsyncIterator[An
             yield case.gateway, client_of
 
 
-async def test_a_lookup_goes_on_to_the_node_that_is_ahead_or_has_just_executed_it(shipped: Site) -> None:
+async def test_a_lookup_goes_on_to_the_node_that_is_ahead_or_has_just_executed_it(unshared: Site) -> None:
     own, lagging, ahead = nodes = (
         ExecutingNode("own", behind=3),
         ExecutingNode("lagging", behind=5),
         ExecutingNode("ahead"),
     )
-    async with pool(shipped, nodes) as (_, client_of):
+    async with pool(unshared, nodes) as (_, client_of):
         knows(own, b"only here")
         knows(ahead, b"new")
         assert await (await client_of(own)).find(digest_of(b"new"), digest_of(b"only here"), UNKNOWN) == [
@@ -295,18 +303,18 @@ async def _finds(client: Client, digest: bytes) -> bool:
     return await client.find(digest) == [True]
 
 
-async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients(shipped: Site) -> None:
+async def test_a_node_that_hangs_does_not_hold_up_other_nodes_clients(unshared: Site) -> None:
     own, hung = nodes = ExecutingNode("own", behind=1), ExecutingNode("hung")
-    async with pool(shipped, nodes) as (_, client_of):
+    async with pool(unshared, nodes) as (_, client_of):
         client = await client_of(own)
         hung.hangs = True
         assert [await client.find(UNKNOWN) for _ in range(3)] == [[False]] * 3
         assert hung.calls == ["lookup"]
 
 
-async def test_calls_bypass_a_relay_that_is_down() -> None:
+async def test_calls_bypass_a_relay_that_is_down(unshared: Site) -> None:
     nodes = ExecutingNode("a"), ExecutingNode("b")
-    async with site(toml=SETTINGS) as started, pool(started, nodes) as (gateway, client_of):
+    async with pool(unshared, nodes) as (gateway, client_of):
         client = await client_of(nodes[0])
         await cut_off_relay(gateway)
         await client.execute(b"tx", bytes(100_000))
@@ -314,9 +322,9 @@ async def test_calls_bypass_a_relay_that_is_down() -> None:
         assert await client.find(digest_of(b"tx"), digest_of(b"small"), UNKNOWN) == [True, True, False]
 
 
-async def test_a_volunteer_draws_no_other_nodes_clients() -> None:
+async def test_a_volunteer_draws_no_other_nodes_clients(unshared: Site) -> None:
     own, volunteer = nodes = ExecutingNode("own", behind=3), ExecutingNode("volunteer")
-    async with site(toml=SETTINGS) as started, pool(started, nodes) as (_, client_of):
+    async with pool(unshared, nodes) as (_, client_of):
         knows(volunteer, b"invented")
         assert await (await client_of(volunteer)).find(digest_of(b"invented")) == [True]
         assert await (await client_of(own)).find(digest_of(b"invented")) == [False]

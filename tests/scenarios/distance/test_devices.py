@@ -205,7 +205,11 @@ async def test_transactions_leave_a_long_queue_unless_they_need_order(kind: str,
 async def test_transactions_leave_a_queue_only_for_trusted_nodes(
     kind: str, *, is_volunteers_client: bool
 ) -> None:
-    async with PolicyRig(TWO_SLOTS, kind=kind) as rig:
+    # The relay gives a preferred payment to a trusted node before it can queue; `trust/test_preference.py` tests that.
+    unpreferred = (
+        "[methods.iota_executeTransactionBlock]\nprefer_trusted = false\n" if kind == "rebased" else ""
+    )
+    async with PolicyRig(TWO_SLOTS + unpreferred, kind=kind) as rig:
         nodes = [await rig.serve(name, accept) for name in "abc"]
         [own] = await fill(rig, 1)
         trusted, untrusted = (node for node in nodes if node is not own)
