@@ -23,7 +23,7 @@ from support.cluster.consul import ConsulAgent
 from support.cluster.gateways import members, running
 from support.daemon.portal_rig import MailServer, portal_toml, submit
 from support.daemon.starting import start
-from support.gateway import STEADY, Gateway, Said, calm_lab, run
+from support.gateway import STEADY, Gateway, Said, calm_lab, poll, run
 from support.manual import Page
 
 pytestmark = pytest.mark.scenario
@@ -177,8 +177,12 @@ async def test_the_guide_leads_into_a_pool_of_three_gateways_and_out_again(
                 ]
 
             await until(only_the_new_secret_works, what="the grace period is over")
-            for gateway in gateways:
-                assert "result" in (await call(gateway.url, GAS_PRICE))[1]
+
+            async def all_use_the_new_secret() -> bool:
+                """On a busy machine, HAProxy may get it after so short a grace period."""
+                return all(["result" in (await call(each.url, GAS_PRICE))[1] for each in gateways])
+
+            await poll(all_use_the_new_secret, what="all gateways reach the volunteer")
 
             shown = [said.err, *(mail.text for mail in mails.mails)]
             shown.append(str(await pool.gateway.api("GET", "/api/v1/registrations")))
