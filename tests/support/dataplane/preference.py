@@ -16,7 +16,7 @@ from nodegate.daemon.relay_control.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.model import Seconds
 from support.dataplane.rpc_nodes import rpc
-from support.gateway import Gateway, declared, ids, quick_lab
+from support.gateway import Gateway, declared, ids, poll, quick_lab
 from support.nodes.ailing import AilingNode, ailing_node, dropping_link
 from support.nodes.grpcnode import EXECUTION, SERVICE, grpc
 from support.nodes.iota_wallet import Wallet
@@ -116,6 +116,7 @@ class Pool:
         return text
 
     async def find_clients(self) -> None:
+        self.own_clients, self.other_clients = [], []
         while len(self.own_clients) < OWN_CLIENTS or len(self.other_clients) < OTHER_CLIENTS:
             client = "10.{}.{}.1".format(*divmod(next(_numbers), 256))
             node = await self._sticky_node(client)
@@ -267,7 +268,17 @@ async def pools_of(
         for pool in pools.values():
             await gateway.until_serving(*ids(pool.nodes))
             pool.address = gateway.listen
-        await asyncio.gather(*(pool.find_clients() for pool in pools.values()))
+
+        async def are_level() -> bool:
+            return "deprioritised" not in str([row["reasons"] for row in (await gateway.nodes()).values()])
+
+        async def have_clients() -> bool:
+            """A busy machine can make a node seem slow for a while. Its clients would pass for other nodes' meanwhile."""
+            await poll(are_level, what="no node is deprioritised")
+            await asyncio.gather(*(pool.find_clients() for pool in pools.values()))
+            return await are_level()
+
+        await poll(have_clients, what="each node's clients are known")
         # The relay starts with its first client, whose timeout would include that.
         await RelayProcess(Paths(directory=gateway.state / "haproxy"), bool).state()
         yield gateway, pools

@@ -53,7 +53,8 @@ class Preference(StrEnum):
     OWN = auto()
     """The client's sticky node, because no trusted node can serve the call."""
     OVERDUE = auto()
-    """The client's sticky node, while an attempt at a trusted node is still running."""
+    """The client's sticky node, while an attempt at a trusted node is still running. If a server's name follows, the
+    running attempt is at the sticky node, and another node stands in if that is this server."""
 
 
 class Responder(NamedTuple):

@@ -41,14 +41,15 @@ async def direct(ctx: RoutingContext) -> Instruction | None:
     policies apply, as they do to the retries within an attempt."""
     referral = ctx.referral
     preference, _, server = referral.preference.partition(" ")
-    if referral.cause is Cause.LOOKUP and server and _is_behind_third_party(ctx):
+    is_named = preference == Preference.TRUSTED and server
+    if referral.cause is Cause.LOOKUP and is_named and _is_behind_third_party(ctx):
         return steps.refuse(floors.no_floor(ctx))
     is_advised = referral.pinned or parse_advice(referral.tried).server
     if referral.cause is not Cause.UNDECIDED or not preference or is_advised:
         return None
     if preference == Preference.TRUSTED:
         return await _to_trusted(ctx, server)
-    return await _to_own(ctx, is_overdue=preference == Preference.OVERDUE)
+    return await _to_own(ctx, is_overdue=preference == Preference.OVERDUE, busy=server)
 
 
 def _is_behind_third_party(ctx: RoutingContext) -> bool:
@@ -95,13 +96,15 @@ async def _to_trusted(ctx: RoutingContext, server: str) -> Instruction | None:
     return _send_to(ctx, server)
 
 
-async def _to_own(ctx: RoutingContext, *, is_overdue: bool) -> Instruction | None:
-    """Send the attempt to the client's sticky node, or to a stand-in if that is a trusted node which cannot serve."""
+async def _to_own(ctx: RoutingContext, *, is_overdue: bool, busy: str) -> Instruction | None:
+    """Send the attempt to the client's sticky node, or to a stand-in if that is a trusted node which cannot serve.
+
+    - `busy`: the sticky node has the call already. Only if it is this server does a stand-in get the attempt."""
     is_expected = bool(ctx.discarded_as(*_LACKING)) and ctx.is_lack_expected
     if is_expected or _count_failures(ctx) > ctx.referral.retries:
         return _NO_NODE
     own = await _find_own(ctx)
-    if own is None or not _can_take(ctx, own.server):
+    if own is None or not _can_take(ctx, own.server) or busy not in {"", own.server}:
         return _NO_NODE if is_overdue else None
     node = ctx.members.get(own.server) or ctx.record.nodes[own.server]
     others = (
@@ -113,7 +116,7 @@ async def _to_own(ctx: RoutingContext, *, is_overdue: bool) -> Instruction | Non
         (each for each in others if not each.has(Flag.IN_DOUBT) and each.id != node.id), None
     ):
         own = OwnNode(stand_in.id, 0, stand_in.server)
-    elif ctx.has_failed(own.server):
+    elif busy or ctx.has_failed(own.server):
         return _NO_NODE if node.is_trusted else None
     await _catch_up(ctx, own, is_spreading=ctx.record.is_writing and bool(ctx.attempts) and not is_overdue)
     return _send_to(ctx, own.server)

@@ -10,8 +10,9 @@ outcomes are counted for the daemon, which puts a failing node *in doubt* (`plan
 from __future__ import annotations
 
 import asyncio
+import math
 import zlib
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
@@ -37,6 +38,9 @@ READ_HEDGE_DELAY = 2.0
 
 DOUBT_INTERVAL = 0.5
 """Seconds between checks whether the node of an overdue call has come into doubt."""
+
+MAX_HEDGES = 3
+"""How often the relay looks for a second node for an overdue call."""
 
 CLIENT_SLOTS = 64
 """Failures are counted by client. Clients are hashed into this many slots, which bounds the number of counters."""
@@ -129,7 +133,7 @@ class PreferredCall(Generic[T]):
             if not sent.verdict.fault or has_raced or not self._is_repeatable:
                 return sent
             await self._refresh()
-        sent = await self._attempt(Preference.OWN)
+        sent = await self._at_own()
         # If the client's own node is a trusted one, it may be failing because of other clients' calls.
         if sent.verdict.fault and sent.verdict.server in self._trusted.keys() - asked and self._is_repeatable:
             sent = await self._attempt(Preference.OWN)
@@ -139,7 +143,6 @@ class PreferredCall(Generic[T]):
         """Make an attempt at a trusted server, and one at the client's own node if that takes too long. Return the
         better one, and whether both have reached a node."""
         first = asyncio.create_task(self._attempt(f"{Preference.TRUSTED} {server}", server))
-        tasks = [first]
         try:
             if not await self._is_stalled(first, server):
                 return await first, False
@@ -147,17 +150,25 @@ class PreferredCall(Generic[T]):
                 self._count(self._failure(server, RetryReason.FAILED, _NO_WITNESS))
                 return await first, False
             self._failed[server] = RetryReason.FAILED
-            tasks.append(second := asyncio.create_task(self._attempt(Preference.OVERDUE)))
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            # Only a result of the client's node ends the wait. Its error may be caused by the first attempt.
-            if not first.done() and not second.exception() and second.result().verdict.is_result:
-                return second.result(), True
-            if not (await first).verdict.fault:
-                return first.result(), True
-            has_raced = not (await second).verdict.is_unsent
-            return (second if has_raced else first).result(), has_raced
+            return await _race(first, self._hedge(first, server, Preference.OVERDUE))
         finally:
-            await cancel_all(tasks)
+            await cancel_all([first])
+
+    async def _at_own(self) -> Sent[T]:
+        """Make an attempt at the client's own node. That may be a trusted one which other clients' calls have filled, so
+        another node gets the call too once it comes into doubt."""
+        undoubted = {server for server, flags in self._trusted.items() if Flag.IN_DOUBT not in flags}
+        if not self._is_repeatable or not (suspects := undoubted - self._failed.keys()):
+            return await self._attempt(Preference.OWN)
+        first = asyncio.create_task(self._attempt(Preference.OWN))
+        try:
+            await asyncio.wait([first], timeout=DOUBT_INTERVAL)
+            if server := await self._until_in_doubt(first, suspects):
+                sent, _ = await _race(first, self._hedge(first, server, f"{Preference.OVERDUE} {server}"))
+                return sent
+            return await first
+        finally:
+            await cancel_all([first])
 
     async def _is_stalled(self, attempt: asyncio.Task[Sent[T]], server: str) -> bool:
         """Wait for an attempt at a trusted server. Return True if it has not ended in time."""
@@ -165,17 +176,38 @@ class PreferredCall(Generic[T]):
         usual = READ_HEDGE_DELAY if self._decision.call.class_ == "read" else HEDGE_DELAY
         # At least half of the method's timeout is left for the other node.
         timeout = min(usual, self._decision.allowed.timeout_ms / 2000)
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout
+        deadline = asyncio.get_running_loop().time() + timeout
         await asyncio.wait([attempt], timeout=min(OVERDUE_SECONDS, timeout))
         if not attempt.done():
             self._count(f"{server} preferred-overdue {self._decision.call.class_} {self._slot}")
+        await self._until_in_doubt(attempt, [server], deadline)
+        return not attempt.done()
+
+    async def _hedge(self, first: asyncio.Task[Sent[T]], server: str, preference: str) -> Sent[T]:
+        """Make an attempt at the client's own node. If that is the stalled `server`, another node stands in only while
+        it is in doubt, which may begin later. So an attempt that has found no node is repeated then."""
+        sent = await self._attempt(preference)
+        for _ in range(MAX_HEDGES - 1):
+            if not sent.verdict.is_unsent:
+                break
+            await asyncio.wait([first], timeout=DOUBT_INTERVAL)
+            if not await self._until_in_doubt(first, [server]):
+                break
+            sent = await self._attempt(preference)
+        return sent
+
+    async def _until_in_doubt(
+        self, attempt: asyncio.Task[Sent[T]], servers: Collection[str], deadline: float = math.inf
+    ) -> str:
+        """Wait until one of the servers is in doubt, and return it; "" once the attempt has ended, or at the `deadline`."""
+        now = asyncio.get_running_loop().time
         while not attempt.done() and now() < deadline:
             await self._refresh()
-            if Flag.IN_DOUBT in self._trusted.get(server, ""):
-                break
+            for server in sorted(servers):
+                if Flag.IN_DOUBT in self._trusted.get(server, "") and not attempt.done():
+                    return server
             await asyncio.wait([attempt], timeout=min(DOUBT_INTERVAL, deadline - now()))
-        return not attempt.done()
+        return ""
 
     async def _attempt(self, preference: str, server: str = "") -> Sent[T]:
         attempts = [Attempt(*each) for each in self._failed.items()]
@@ -221,6 +253,22 @@ class PreferredCall(Generic[T]):
         nodes = await self._nodes.trusted(self._pool, self._decision, self._seed)
         self._trusted = nodes or {}
         return nodes is not None
+
+
+async def _race(first: asyncio.Task[Sent[T]], hedge: Coroutine[None, None, Sent[T]]) -> tuple[Sent[T], bool]:
+    """Run a second attempt beside an overdue one. Return the better one, and whether both have reached a node."""
+    second = asyncio.create_task(hedge)
+    try:
+        await asyncio.wait([first, second], return_when=asyncio.FIRST_COMPLETED)
+        # Only a result of the second node ends the wait. Its error may be caused by the first attempt.
+        if not first.done() and not second.exception() and second.result().verdict.is_result:
+            return second.result(), True
+        if not (await first).verdict.fault:
+            return first.result(), True
+        has_raced = not (await second).verdict.is_unsent
+        return (second if has_raced else first).result(), has_raced
+    finally:
+        await cancel_all([second])
 
 
 def _last_response(ended: Sequence[Sent[T]]) -> Sent[T]:

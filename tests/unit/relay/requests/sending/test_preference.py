@@ -21,6 +21,7 @@ from nodegate.relay.requests.sending.preference import PreferredCall, Sent
 
 HOUR = 3600.0
 OWN = "own"
+STAND_IN = "stand-in"
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -60,13 +61,13 @@ class Pool:
     is_known: bool = True
     sent: list[tuple[str, float]] = field(default_factory=list)
     tried: list[str] = field(default_factory=list)
-    open: set[str] = field(default_factory=set)
+    open: list[str] = field(default_factory=list)
     counted: list[str] = field(default_factory=list)
 
     async def trusted(self, *_: object) -> Mapping[str, str] | None:
         now = asyncio.get_running_loop().time()
         flags = {name: each.flags + "d" * (now >= each.in_doubt_at) for name, each in self.nodes.items()}
-        return {name: flags[name] for name in flags if name != OWN} if self.is_known else None
+        return {name: flags[name] for name in flags if name not in {OWN, STAND_IN}} if self.is_known else None
 
     def claim(self, *_: object) -> nullcontext[None]:
         return nullcontext()
@@ -78,12 +79,13 @@ class Pool:
             self.counted.append(" ".join((server, outcome.removeprefix("preferred-"), *failure)))
 
     async def send(self, headers: Mapping[str, str]) -> Sent[str]:
-        name = headers.get(PREFERENCE, "trusted a").partition(" ")[2] or OWN
+        preference, _, name = headers.get(PREFERENCE, "trusted a").partition(" ")
+        name = STAND_IN if preference == "overdue" and name else name or OWN
         node = self.nodes[name]
         self.sent.append((name, round(asyncio.get_running_loop().time(), 1)))
         self.tried = [each.server for each in parse_attempts(headers.get(TRIED, ""))]
         await asyncio.sleep(node.seconds)
-        self.open.add(name)
+        self.open.append(name)
         verdict = {
             "result": Verdict(server=name, is_result=True),
             "client": Verdict(server=name),
@@ -104,7 +106,7 @@ class Pool:
             name = runner.run(
                 PreferredCall(self, "main", decision, self.send, is_repeatable=is_repeatable).run()
             )
-            assert (self.open, asyncio.all_tasks(runner.get_loop())) == ({name}, set())
+            assert (self.open, asyncio.all_tasks(runner.get_loop())) == ([name], set())
             return name, round(runner.get_loop().time(), 1)
 
     @property
@@ -113,7 +115,7 @@ class Pool:
 
 
 def pool_of(own: Node | None = None, **trusted: Node) -> Pool:
-    return Pool(trusted | {OWN: own or Node()})
+    return Pool(trusted | {OWN: own or Node(), STAND_IN: Node("unsent")})
 
 
 @pytest.mark.parametrize(("outcome", "counted"), [("result", ["a served"]), ("client", [])])
@@ -121,6 +123,41 @@ def pool_of(own: Node | None = None, **trusted: Node) -> Pool:
 def test_a_trusted_nodes_response_is_final(outcome: str, counted: list[str], seconds: float) -> None:
     pool = pool_of(a=Node(outcome, seconds), b=Node())
     assert (pool.call(), pool.reached, pool.counted) == (("a", seconds), "a", counted)
+
+
+def test_a_trusted_nodes_own_client_gets_a_stand_in_if_the_doubt_begins_after_its_wait() -> None:
+    pool = pool_of(Node("unsent"), a=Node(seconds=30, in_doubt_at=8))
+    send = pool.send
+
+    async def with_stand_in(headers: Mapping[str, str]) -> Sent[str]:
+        if asyncio.get_running_loop().time() >= 8:
+            pool.nodes[OWN] = Node()
+        return await send(headers)
+
+    pool.send = with_stand_in
+    assert (pool.call(), pool.sent) == ((OWN, 8.2), [("a", 0), (OWN, 7), (OWN, 8.1)])
+
+
+@pytest.mark.parametrize(
+    ("stand_in", "in_doubt_at", "outcome"),
+    [
+        ("result", 6, (STAND_IN, 6.1)),
+        ("result", 2, (STAND_IN, 2.1)),
+        ("result", HOUR, (OWN, 30)),
+        ("unsent", 6, (OWN, 30)),
+    ],
+)
+def test_a_call_in_a_full_trusted_nodes_usual_queue_gets_a_stand_in_once_that_is_in_doubt(
+    stand_in: str, in_doubt_at: float, outcome: tuple[str, float]
+) -> None:
+    pool = pool_of(Node(seconds=30), a=Node(flags="t", in_doubt_at=in_doubt_at))
+    pool.nodes[STAND_IN] = Node(stand_in)
+    assert (pool.call(), pool.counted) == (outcome, [])
+
+
+def test_the_search_for_a_stand_in_ends() -> None:
+    pool = pool_of(Node("unsent"), a=Node(seconds=30, in_doubt_at=1))
+    assert (pool.call(), pool.reached) == (("a", 30), "a own own own")
 
 
 def test_a_failed_call_goes_to_each_trusted_node_and_then_to_the_clients_own() -> None:
